@@ -24,7 +24,7 @@ from nats.aio.client import Client
 from nats.aio.msg import Msg
 
 from symphony_doctor.formats.nats import jwt_make
-from symphony_doctor.formats.nats.nkey import Kind, create_seed, public_of_seed
+from symphony_doctor.formats.nats.nkey import NkeyKind, create_seed, public_of_seed
 from symphony_doctor.lab.cluster import Lab
 
 REPEATED: Final = "bench"
@@ -42,7 +42,7 @@ class Accounts:
         self.tokens: dict[str, str] = {}
         operator = lab.keys.identity.operator_seed
         for number in range(count):
-            key = public_of_seed(create_seed(Kind.ACCOUNT))
+            key = public_of_seed(create_seed(NkeyKind.ACCOUNT))
             name = f"user{number:06}"
             claims = jwt_make.account_claims(key, name, jetstream=jwt_make.UNLIMITED_JETSTREAM)
             self.names[key] = name

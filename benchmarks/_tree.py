@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from symphony_doctor.formats.nats import jwt_make, nkey
-from symphony_doctor.formats.nats.nkey import Kind, create_seed
+from symphony_doctor.formats.nats.nkey import NkeyKind, create_seed
 
 
 def grow(source: Path, target: Path, accounts: int, streams: int) -> None:
@@ -26,10 +26,10 @@ def grow_all(sources: Sequence[Path], targets: Sequence[Path], accounts: int, st
         shutil.copytree(source, target, symlinks=True)
     template = next(each for each in targets[0].rglob("KV_symphony_*/meta.inf"))
     config = json.loads(template.read_bytes())
-    operator = next(iter(nkey.seeds_of((targets[0] / "symphony.config").read_text(), Kind.OPERATOR)))
+    operator = next(iter(nkey.seeds_of((targets[0] / "symphony.config").read_text(), NkeyKind.OPERATOR)))
     keys = []
     for number in range(accounts):
-        key = nkey.public_of_seed(create_seed(Kind.ACCOUNT))
+        key = nkey.public_of_seed(create_seed(NkeyKind.ACCOUNT))
         claims = jwt_make.account_claims(key, f"user{number:05}", jetstream=jwt_make.UNLIMITED_JETSTREAM)
         token = jwt_make.encode(claims, operator, issued_at=1_790_000_000)
         for target in targets:

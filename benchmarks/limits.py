@@ -102,7 +102,7 @@ def hostile() -> Iterator[Case]:
         yield f"free text: {name}", 3, partial(find.find, part * (SIZE // len(part)))
     for part in DETECTED:
         yield f"detector: {part[:12]!r}", 2, partial(list, detect((part * (100_000 // len(part))).encode()))
-    seed = nkey.encode_seed(nkey.Kind.USER, bytes(range(32)))
+    seed = nkey.encode_seed(nkey.NkeyKind.USER, bytes(range(32)))
     for letters in ("SU", "SUAA", "PA"):
         run = letters * (100_000 // len(letters))
         yield f"seeds: a run of {letters}", 1, partial(nkey.find_seeds, f"{run}{seed}{run}")
@@ -111,14 +111,14 @@ def hostile() -> Iterator[Case]:
 
 def large() -> Iterator[Case]:
     """Yield large input of the usual kind."""
-    keys = [nkey.public_of_seed(nkey.create_seed(nkey.Kind.ACCOUNT)) for _ in range(50)]
+    keys = [nkey.public_of_seed(nkey.create_seed(nkey.NkeyKind.ACCOUNT)) for _ in range(50)]
     line = '{"name":"KV_symphony","id":"%s","created":"2026-12-17T18:04:11.%06dZ"}\n'
     document = "".join(line % (keys[number % 50], number) for number in range(40_000)).encode()
     yield "detector: 5 MB", 5, partial(_finds_nothing, lambda: list(detect(document)))
 
     secrets = Secrets(os.urandom(32))
     for index in range(25):
-        secrets.fingerprint(nkey.create_seed(nkey.Kind.ACCOUNT))
+        secrets.fingerprint(nkey.create_seed(nkey.NkeyKind.ACCOUNT))
         secrets.fingerprint(f'p@ss"{index}<w>&/{os.urandom(6).hex()}')
     line = json.dumps({"name": "KV_symphony", "admin": keys[0]}) + "\n"
     yield "leaks: 3 MB", 3, partial(_finds_nothing, partial(secrets.leaks, line * (3_000_000 // len(line))))

@@ -15,8 +15,8 @@ from pathlib import Path
 from nats.aio.client import Client
 
 from benchmarks._paired import print_ratio, quartiles, ratios
-from symphony_doctor.formats.nats.api_responses import Page, StreamInfo
-from symphony_doctor.jetstream.client import JetStream, until
+from symphony_doctor.formats.nats.api_responses import ListPage, StreamInfo
+from symphony_doctor.jetstream.client import JetStreamClient, until
 from symphony_doctor.lab import buckets
 from symphony_doctor.lab.cluster import Lab
 
@@ -46,10 +46,10 @@ async def _send(client: Client, verb: str, name: str, replicas: int) -> None:
 
 async def _bare(_lab: Lab, client: Client, streams: int) -> None:
     await _for_each(streams, lambda name: _send(client, "UPDATE", name, 3))
-    account = JetStream(client, 20)
+    account = JetStreamClient(client, 20)
 
     async def are_current() -> bool:
-        every, absent = await account.pages("$JS.API.STREAM.LIST", Page[StreamInfo])
+        every, absent = await account.pages("$JS.API.STREAM.LIST", ListPage[StreamInfo])
         return not absent and all(each.is_settled(3) for each in every if each.name.startswith("S"))
 
     if not await until(are_current, _PATIENCE):

@@ -15,18 +15,18 @@ import inspect
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import TypeVar
 
-from symphony_doctor.compare import Difference, differences
+from symphony_doctor.compare import SettingDifference, differences
 from symphony_doctor.formats.logs.messages import store_reason
 from symphony_doctor.model.accounts import Account, AccountFile
 from symphony_doctor.model.action import (
     Access,
     Action,
     ActionIO,
+    ActionStep,
     Refusal,
     RepairFailed,
     RepairRefused,
     RepairUncertain,
-    Step,
 )
 from symphony_doctor.model.backups import Backups, BackupSummary, StreamBackup
 from symphony_doctor.model.certificate import (
@@ -61,10 +61,10 @@ from symphony_doctor.model.configuration import (
 )
 from symphony_doctor.model.container_files import keeps_name
 from symphony_doctor.model.content_policy import ContentPolicy, PolicyDirective, PolicyKeyword, PolicyScope
-from symphony_doctor.model.copies import Copies, Vote
-from symphony_doctor.model.copy_comparison import Copy
+from symphony_doctor.model.copies import ClusterReplicas, ReplicaChoice
+from symphony_doctor.model.copy_comparison import ReplicaNumbers
 from symphony_doctor.model.effective import configured_system_account
-from symphony_doctor.model.evidence import NOT_ASKED, Evidence, EvidenceMissing, Missing, Reason, Seen, State
+from symphony_doctor.model.evidence import NOT_ASKED, Evidence, EvidenceMissing, EvidenceState, Missing, Reason, Seen
 from symphony_doctor.model.file_access import FileAccess
 from symphony_doctor.model.finding import (
     EvidenceEntry,
@@ -103,9 +103,9 @@ from symphony_doctor.model.listeners import LOOPBACK_HOSTS, Listeners
 from symphony_doctor.model.load_balancer import (
     Balancing,
     Forwarding,
+    HandshakeBlocker,
     Layer,
     LoadBalancer,
-    Obstacle,
     Pool,
     PoolServer,
     ProxyListener,
@@ -131,7 +131,7 @@ from symphony_doctor.model.probe import OidcProvider, ProbeBucket, ProbeClient, 
 from symphony_doctor.model.quorum import Quorum, has_gateways, quorum_of
 from symphony_doctor.model.raft import name_of_peer, peer_id
 from symphony_doctor.model.restore_points import KeptStream, RestorePoint
-from symphony_doctor.model.scaling_mark import Mark, mark_in
+from symphony_doctor.model.scaling_mark import ScalingNote, mark_in
 from symphony_doctor.model.server import (
     ForeignServer,
     Greeting,
@@ -147,11 +147,11 @@ from symphony_doctor.model.server import (
     Server,
 )
 from symphony_doctor.model.services import AdvertisedAddress, ClusterInfo, Extension, Ui, UiAnswer
-from symphony_doctor.model.sizes import size_words
+from symphony_doctor.model.sizes import format_size
 from symphony_doctor.model.steps import (
     WAIT_HEALTHY,
     AnyStep,
-    Aside,
+    BackupLocation,
     ByHand,
     CopyConfiguration,
     CopyFiles,
@@ -188,14 +188,27 @@ from symphony_doctor.safety.next_start import (
 )
 from symphony_doctor.safety.node_store import StreamKey, former_system_account, held_streams, will_be_clustered
 from symphony_doctor.safety.prediction import Prediction
-from symphony_doctor.safety.preflight import Need, Shortage, Verdict, preflight_scaling, preflight_unmeasured
+from symphony_doctor.safety.preflight import Need, PreflightVerdict, Shortage, preflight_scaling, preflight_unmeasured
 from symphony_doctor.steps.containers import pod_of, start_pod
 
-VERSION = 19
+VERSION = 20
 """The API version. Each addition raises it, and nothing is removed. See docs/writing-a-check.md."""
 
 Hands = ActionIO
 """The name of ``ActionIO`` in version 1."""
+
+# the names up to version 19
+Aside = BackupLocation
+Copies = ClusterReplicas
+Copy = ReplicaNumbers
+Difference = SettingDifference
+Mark = ScalingNote
+Obstacle = HandshakeBlocker
+State = EvidenceState
+Step = ActionStep
+Verdict = PreflightVerdict
+Vote = ReplicaChoice
+size_words = format_size
 
 T = TypeVar("T")
 
@@ -314,10 +327,12 @@ __all__ = [
     "AccountFile",
     "Action",
     "ActionIO",
+    "ActionStep",
     "AdvertisedAddress",
     "Affected",
     "AnyStep",
     "Aside",
+    "BackupLocation",
     "BackupSummary",
     "Backups",
     "Balancing",
@@ -334,6 +349,7 @@ __all__ = [
     "ClientPath",
     "Cluster",
     "ClusterInfo",
+    "ClusterReplicas",
     "Command",
     "ConfigPitfall",
     "ConfigProblem",
@@ -357,6 +373,7 @@ __all__ = [
     "Evidence",
     "EvidenceEntry",
     "EvidenceMissing",
+    "EvidenceState",
     "Extension",
     "FatalLine",
     "FatalReason",
@@ -369,6 +386,7 @@ __all__ = [
     "Goal",
     "Greeting",
     "Hands",
+    "HandshakeBlocker",
     "Health",
     "HeldStream",
     "IncompleteChain",
@@ -423,6 +441,7 @@ __all__ = [
     "PortCertificate",
     "Position",
     "Prediction",
+    "PreflightVerdict",
     "Preloaded",
     "Probe",
     "ProbeBucket",
@@ -444,6 +463,8 @@ __all__ = [
     "RepairUncertain",
     "RepeatedLine",
     "Replica",
+    "ReplicaChoice",
+    "ReplicaNumbers",
     "RequestEffect",
     "Responder",
     "Restart",
@@ -457,6 +478,7 @@ __all__ = [
     "Run",
     "Running",
     "Same",
+    "ScalingNote",
     "SeedReference",
     "Seen",
     "SeparatingSetting",
@@ -464,6 +486,7 @@ __all__ = [
     "Service",
     "Setting",
     "SettingChange",
+    "SettingDifference",
     "Severity",
     "Shortage",
     "Signer",
@@ -502,6 +525,7 @@ __all__ = [
     "differences",
     "first_few",
     "first_problem",
+    "format_size",
     "former_system_account",
     "groups",
     "has_gateways",

@@ -15,7 +15,7 @@ from symphony_doctor.model.action import RepairRefused
 from symphony_doctor.model.evidence import Missing
 from symphony_doctor.sources.files.reading import read_file
 
-LIMIT = 8 * 1024 * 1024
+MAX_FILE_BYTES = 8 * 1024 * 1024
 
 
 def digest(content: bytes | None) -> str | None:
@@ -25,7 +25,7 @@ def digest(content: bytes | None) -> str | None:
 
 def read(path: Path) -> bytes | None:
     """Read a file; ``None`` if it does not exist. Raises ``RepairRefused`` if it cannot be read."""
-    content = read_file(path, LIMIT)
+    content = read_file(path, MAX_FILE_BYTES)
     if not isinstance(content, Missing):
         return content.value
     if content.is_absence:

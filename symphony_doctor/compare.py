@@ -14,7 +14,7 @@ UNSET = "(not set)"
 _SettingsByPath = dict[tuple[str, ...], Setting]
 
 
-class Difference(Struct, frozen=True):
+class SettingDifference(Struct, frozen=True):
     """A setting that does not have the same value on all nodes.
 
     ``values`` has the shown value and its location by node, without the nodes where it is unknown. ``usual`` is the
@@ -38,7 +38,7 @@ def differences(
     settings: Mapping[str, tuple[Setting, ...]],
     ignore: Callable[[tuple[str, ...]], bool],
     unknown: Mapping[str, tuple[UnknownSetting, ...]] | None = None,
-) -> Iterator[Difference]:
+) -> Iterator[SettingDifference]:
     """Yield the settings whose value differs between the nodes, sorted by their paths.
 
     ``settings`` and ``unknown`` are by node. ``ignore`` gets the path of a setting, and excludes it by returning true.
@@ -105,12 +105,12 @@ def _changed_paths(first: dict[tuple[str, ...], str], second: dict[tuple[str, ..
     return changed_paths
 
 
-def _difference(path: tuple[str, ...], values: dict[str, tuple[str, str]]) -> Difference:
+def _difference(path: tuple[str, ...], values: dict[str, tuple[str, str]]) -> SettingDifference:
     """Return the difference in a setting that has at least two values. The most frequent value is the usual one."""
     shown_by_node = {node: shown for node, (shown, _where) in values.items()}
     (usual, usual_count), (_, second_count) = Counter(shown_by_node.values()).most_common(2)
     if usual_count == second_count:
-        return Difference(path, values, "the same on all nodes", model=None, odd=tuple(sorted(values)))
+        return SettingDifference(path, values, "the same on all nodes", model=None, odd=tuple(sorted(values)))
     first_usual_node = min(node for node, shown in shown_by_node.items() if shown == usual)
     deviating_nodes = sorted(node for node, shown in shown_by_node.items() if shown != usual)
-    return Difference(path, values, usual, model=first_usual_node, odd=tuple(deviating_nodes))
+    return SettingDifference(path, values, usual, model=first_usual_node, odd=tuple(deviating_nodes))

@@ -16,7 +16,7 @@ from __future__ import annotations
 from contextvars import ContextVar
 
 
-class Deferred:
+class DeferredMessages:
     """The messages for the end of a command, which no handler of an exception can swallow. An error gives exit 1."""
 
     def __init__(self) -> None:
@@ -24,18 +24,18 @@ class Deferred:
         self.warnings: list[str] = []
 
 
-DEFERRED: ContextVar[Deferred] = ContextVar("deferred")
+DEFERRED: ContextVar[DeferredMessages] = ContextVar("deferred")
 """The deferred messages of the running command."""
 
 
 def defer_error(message: str) -> None:
     """Let the command go on, and end it with this error."""
-    DEFERRED.get(Deferred()).errors.append(message)
+    DEFERRED.get(DeferredMessages()).errors.append(message)
 
 
 def defer_warning(message: str) -> None:
     """Let the command end with this warning."""
-    DEFERRED.get(Deferred()).warnings.append(message)
+    DEFERRED.get(DeferredMessages()).warnings.append(message)
 
 
 class DoctorError(Exception):

@@ -21,7 +21,7 @@ from symphony_doctor.model.check import Check
 from symphony_doctor.model.claims import Claim
 from symphony_doctor.model.command import doctor_command, shell_line
 from symphony_doctor.model.container_files import SAME_IN_CHART, ObjectKey, describe_keys, object_with_config, origin_of
-from symphony_doctor.model.copy_samples import CopySamples
+from symphony_doctor.model.copy_samples import ReplicaSamples
 from symphony_doctor.model.edits import RESTORE_IDENTITY, RESTORE_SAVED_IDENTITY, action_of_edits
 from symphony_doctor.model.file_times import (
     clock_offset,
@@ -29,7 +29,7 @@ from symphony_doctor.model.file_times import (
     last_start,
     started_at,
     written_at,
-    written_by_own_clock,
+    written_by_doctor_clock,
 )
 from symphony_doctor.model.finding import (
     Blocker,
@@ -38,7 +38,7 @@ from symphony_doctor.model.finding import (
     Remedy,
     Severity,
     Subject,
-    advised,
+    remedy_from_advice,
     with_blocker,
     with_precondition,
 )
@@ -53,7 +53,7 @@ from symphony_doctor.model.log_history import EntryKind
 from symphony_doctor.model.logins import NEW_CREDENTIALS, login_fault
 from symphony_doctor.model.lookup import (
     by_key,
-    consumer_count_words,
+    describe_consumer_count,
     hangs,
     items_of,
     logged_errors,
@@ -82,7 +82,7 @@ from symphony_doctor.model.stateful_sets import (
     why_no_route_resolves,
 )
 from symphony_doctor.model.steps import ChangeOwner, MoveTorn, Resume, ScaleStream
-from symphony_doctor.model.subjects import covers, overlap, own_subjects, selects_all, stored_subjects, texts
+from symphony_doctor.model.subjects import covers, overlap, own_subjects, selects_all, setting_values, stored_subjects
 from symphony_doctor.model.units import unit_of, unit_start
 from symphony_doctor.model.unloaded import missed_streams, unloaded_reservations, unloaded_streams
 from symphony_doctor.model.version_defaults import has_consumer_limit, upgrade_risks
@@ -111,25 +111,25 @@ from symphony_doctor.safety.lost_machines import (
 from symphony_doctor.safety.next_start import lacks_jetstream, refused_system_account, route_tls_key, store_in_use
 from symphony_doctor.safety.node_identity import meta_peers
 from symphony_doctor.safety.node_store import (
-    aside_base,
     assignments_in,
     awaits_copy,
+    backup_base_path,
     changes_system_account,
     denied_data,
     has_vanished_store,
     held_by,
-    is_store_fixed,
+    is_store_link_or_mount,
     meta_logs,
 )
-from symphony_doctor.safety.only_copies import Holdings, OnlyCopy, lost_with
+from symphony_doctor.safety.only_copies import DataPlacement, OnlyCopy, lost_with
 from symphony_doctor.safety.removal import MIN_FAULT_TOLERANT
 from symphony_doctor.safety.rollouts import with_rollout_costs
-from symphony_doctor.safety.scaled_down import DroppedPod, dropped_pods, replicas_with, scale_words
+from symphony_doctor.safety.scaled_down import DroppedPod, dropped_pods, kubectl_scale_arguments, replicas_with
 from symphony_doctor.safety.scaling import is_single_by_rule
 from symphony_doctor.safety.second_copies import second_copies
 from symphony_doctor.safety.store_damage import StoreDamage, StoreDamages
 from symphony_doctor.safety.tls_nodes import with_wrong_name
-from symphony_doctor.safety.unit_faults import UnitFault, unit_faults, unit_obstacle
+from symphony_doctor.safety.unit_faults import UnitFault, blocking_unit_fault, unit_faults
 from symphony_doctor.safety.vanished_stores import CATCH_UP_SECONDS, VanishedStores
 from symphony_doctor.steps.manual_changes import (
     change_owner_like,
@@ -242,19 +242,19 @@ __all__ = [
     "Blocker",
     "ChangeOwner",
     "ClientLoad",
-    "CopySamples",
     "DataIdentity",
+    "DataPlacement",
     "DroppedPod",
     "DroppedSetting",
     "EntryKind",
     "GoverningService",
-    "Holdings",
     "KnownError",
     "MetaStore",
     "MoveTorn",
     "ObjectKey",
     "OnlyCopy",
     "RefusedLogin",
+    "ReplicaSamples",
     "Resume",
     "Rollout",
     "ScaleStream",
@@ -266,21 +266,21 @@ __all__ = [
     "UnitStart",
     "VanishedStores",
     "action_of_edits",
-    "advised",
     "are_units_of_one_host",
-    "aside_base",
     "assignments_in",
     "awaits_copy",
+    "backup_base_path",
+    "blocking_unit_fault",
     "by_key",
     "can_take_store_of",
     "change_owner_like",
     "changes_system_account",
     "clock_offset",
     "cluster_finding",
-    "consumer_count_words",
     "copy_if_absent",
     "covers",
     "denied_data",
+    "describe_consumer_count",
     "describe_keys",
     "doctor_command",
     "dropped_pods",
@@ -310,11 +310,12 @@ __all__ = [
     "is_plain_bucket",
     "is_refused_login",
     "is_single_by_rule",
-    "is_store_fixed",
+    "is_store_link_or_mount",
     "is_unusable",
     "is_written_since_start",
     "items_of",
     "keeping_settings",
+    "kubectl_scale_arguments",
     "lacks_jetstream",
     "last_ports",
     "last_start",
@@ -349,6 +350,7 @@ __all__ = [
     "read_at",
     "rebuild",
     "refused_system_account",
+    "remedy_from_advice",
     "remove_byte_order_mark",
     "remove_file",
     "replicas_with",
@@ -364,10 +366,10 @@ __all__ = [
     "route_tls_key",
     "routes_between",
     "runs_without_server",
-    "scale_words",
     "second_copies",
     "selects_all",
     "server_versions",
+    "setting_values",
     "shell_line",
     "started_at",
     "stateful_set_of",
@@ -375,12 +377,10 @@ __all__ = [
     "store_sharers",
     "stored_peers",
     "stored_subjects",
-    "texts",
     "timing",
     "tls_protections",
     "uncompared_replicas",
     "unit_faults",
-    "unit_obstacle",
     "unit_of",
     "unit_start",
     "unloaded_reservations",
@@ -397,5 +397,5 @@ __all__ = [
     "with_rollout_costs",
     "with_wrong_name",
     "written_at",
-    "written_by_own_clock",
+    "written_by_doctor_clock",
 ]

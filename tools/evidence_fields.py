@@ -14,10 +14,22 @@ from typing import Any
 
 from symphony_doctor import api, testing
 
-_FIRST = ("Cluster", "Node", "Seen", "Missing", "Reason", "State", "Kind", "Finding", "Gap", "Command", "Prediction")
+_FIRST = (
+    "Cluster",
+    "Node",
+    "Seen",
+    "Missing",
+    "Reason",
+    "EvidenceState",
+    "Kind",
+    "Finding",
+    "Gap",
+    "Command",
+    "Prediction",
+)
 """The classes that every author needs; the others follow by name."""
 
-_REPAIRS = ("Action", "Step", "Access", "Refusal", "ActionIO", "RepairRefused", "RepairFailed", "RepairUncertain")
+_REPAIRS = ("Action", "ActionStep", "Access", "Refusal", "ActionIO", "RepairRefused", "RepairFailed", "RepairUncertain")
 """The classes for the authors of repairs, which stand together after the others."""
 
 _DESCRIBED = ("symphony_doctor.model.", "symphony_doctor.safety.")

@@ -17,7 +17,7 @@ from symphony_doctor.api import Check
 from symphony_doctor.engine.load import load
 from symphony_doctor.engine.providers import installed_providers
 from symphony_doctor.formats.inventory import schema
-from symphony_doctor.reports.check_list import TRANSIENT, because_words, needs_words
+from symphony_doctor.reports.check_list import TRANSIENT, because_text, needs_text
 from tools.evidence_fields import reference
 from tools.generated import ROOT, write_stale
 from tools.proofs import PROOFS, Proof
@@ -106,9 +106,9 @@ def check_section(check: Check) -> list[str]:
     if check.parameters:
         thresholds = ", ".join(f"`{each.name}` = {each.default:g}" for each in check.parameters)
         lines.append(f"- Thresholds: {thresholds}")
-    lines.append(f"- Needs: {needs_words(check) or 'no specific data'}")
+    lines.append(f"- Needs: {needs_text(check) or 'no specific data'}")
     if check.explained_by:
-        lines.append(f"- Explained by: {because_words(check.explained_by)}")
+        lines.append(f"- Explained by: {because_text(check.explained_by)}")
     if check.transient:
         lines.append(f"- Passes {TRANSIENT}")
     return lines

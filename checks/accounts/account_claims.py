@@ -26,7 +26,7 @@ from symphony_doctor.api import (
 from symphony_doctor.internal_api import node_finding, refused_system_account, require
 
 from ..common.causes import DIVIDED, of_same_account, on_same_node
-from ..common.wording import account_words, listing
+from ..common.wording import account_text, listing
 from ..remedies.commands import option, reissue
 
 
@@ -118,7 +118,7 @@ def _no_jetstream_finding(cluster: Cluster, account: Account, nodes: list[str], 
         expected = "JetStream limits in the JWT"
         actual = "no memory or disk storage"
     return node_finding(
-        title=f"Account {account_words(cluster, account.key)} does not allow {forbidden}",
+        title=f"Account {account_text(cluster, account.key)} does not allow {forbidden}",
         detail=detail,
         subject=Subject("account", account.key),
         nodes=nodes,

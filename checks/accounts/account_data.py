@@ -48,9 +48,9 @@ from symphony_doctor.internal_api import EntryKind, by_key, items_of, node_findi
 
 from ..common.causes import AT_RISK, DIVIDED, of_same_account, on_same_node
 from ..common.trust import account_flaw, validity
-from ..common.wording import account_words, listing, short_key, token_words, verb
+from ..common.wording import account_text, listing, short_key, token_text, verb
 from ..remedies.commands import WAIT_UP, push_commands, restart, restart_commands
-from ..remedies.paths import part_aside
+from ..remedies.paths import part_backup_path
 
 _IS_NEEDED = "the account is still needed"
 _IS_UNWANTED = "the account was deleted on purpose"
@@ -188,7 +188,7 @@ def _orphan_finding(
     nodes = tuple(sorted(stores))
     deleted_jwt = _deleted_jwt(cluster, account)
     if deleted_jwt:
-        owner = f"deleted account {token_words(deleted_jwt.token)}"
+        owner = f"deleted account {token_text(deleted_jwt.token)}"
         detail = ""
     else:
         owner = f"unknown account {short_key(account)}"
@@ -327,7 +327,7 @@ def _move_directories_aside(cluster: Cluster, account: str, paths: Mapping[str, 
     return Remedy(
         "Move its directory out of the store: the meta group does not know its streams",
         tuple(
-            MoveAside(f"{path}/{account}", part_aside(node_of(cluster, node), account), node=node)
+            MoveAside(f"{path}/{account}", part_backup_path(node_of(cluster, node), account), node=node)
             for node, path in paths.items()
         ),
         Risk.DISRUPTIVE,
@@ -470,7 +470,7 @@ def _missing_jwt_finding(
     """
     deleted_jwt = _deleted_jwt(cluster, account)
     token = last_jwt or _token_of(deleted_jwt)
-    name = token_words(token) if token is not None else short_key(account)
+    name = token_text(token) if token is not None else short_key(account)
     expiry_text = _describe_past_expiry(token, cluster.observed_at)
     if expiry_text:
         title = f"The JWT of account {name} {expiry_text}"
@@ -518,7 +518,7 @@ def _not_loaded_finding(cluster: Cluster, account: str, counts_by_node: dict[str
     nodes = tuple(sorted(counts_by_node))
     task = f"Restart Symphony on {listing(nodes)}, one node at a time, until all servers have loaded the account"
     return node_finding(
-        title=f"No server has loaded the streams of account {account_words(cluster, account)}",
+        title=f"No server has loaded the streams of account {account_text(cluster, account)}",
         detail=f"{listing(nodes)} {verb(len(nodes), 'has', 'have')} them on disk, and the JWT is valid. "
         "After an account was deleted or expired, a server loads its streams only when it restarts.",
         subject=Subject("account", account),

@@ -32,9 +32,9 @@ from symphony_doctor.internal_api import (
 )
 
 from ..common.causes import DIVIDED, on_same_node
-from ..common.origins import Links
-from ..common.trust import account_holders, untrusted_issuers
-from ..common.wording import account_words, listing, verb
+from ..common.origins import OriginLinks
+from ..common.trust import nodes_with_account_jwts, untrusted_issuers
+from ..common.wording import account_text, listing, verb
 from ..remedies.commands import reissue
 
 
@@ -94,7 +94,7 @@ def account_import_broken(cluster: Cluster) -> Iterator[Finding | Gap]:
         {stream.account for stream in cluster.streams if _copies_from_other_account(stream)} & tokens.keys()
     )
     without_imports = [key for key in mirroring_accounts if tokens[key].imports == ()]
-    nodes_by_account = account_holders(cluster, without_imports)
+    nodes_by_account = nodes_with_account_jwts(cluster, without_imports)
     for key in without_imports:
         yield _no_imports_finding(cluster, key, nodes_by_account[key])
     yield from _flow_control_findings(cluster, tokens)
@@ -113,7 +113,7 @@ def _exporter_or_importer_findings(
     broken_imports = list(_broken_imports(cluster, tokens))
     removed_exports = _removed_exports(broken_imports, exporters_of_failing_mirrors=failing_mirrors.keys())
     exporters_at_fault = failing_mirrors.keys() | {share.account for share in removed_exports}
-    for exporter, nodes_with_jwt in account_holders(cluster, sorted(exporters_at_fault)).items():
+    for exporter, nodes_with_jwt in nodes_with_account_jwts(cluster, sorted(exporters_at_fault)).items():
         shares = [share for share in removed_exports if share.account == exporter]
         importers = set(failing_mirrors.get(exporter, ()))
         importers.update(*(removed_exports[share] for share in shares))
@@ -145,7 +145,7 @@ def _importer_findings(
     """Yield a finding on the first broken import of each account, unless that account has a finding already."""
     by_importer = by_key((broken.importer, broken) for broken in broken_imports)
     unreported_importers = sorted(by_importer.keys() - already_reported)
-    for importer, nodes_with_jwt in account_holders(cluster, unreported_importers).items():
+    for importer, nodes_with_jwt in nodes_with_account_jwts(cluster, unreported_importers).items():
         first_broken = by_importer[importer][0]
         yield _broken_import_finding(cluster, first_broken, nodes_with_jwt)
 
@@ -169,7 +169,7 @@ def _flow_control_findings(cluster: Cluster, tokens: dict[str, Token]) -> Iterat
     stalled_streams = [stream for stream in cluster.streams if _has_stalled_on_flow_control(stream)]
     if not stalled_streams:
         return
-    links = Links(cluster)
+    links = OriginLinks(cluster)
     for stream in stalled_streams:
         # a link joins a mirror, or a stream with sources, to one stream that it copies from: its origin
         for link in links.of(stream):
@@ -199,10 +199,10 @@ def _has_stalled_on_flow_control(stream: Stream) -> bool:
 def _flow_control_finding(cluster: Cluster, stream: Stream, exporter: str) -> Finding:
     """Return the finding that the account of a stalled stream must import flow control from that of its origin."""
     importer = stream.account
-    exporter_name = account_words(cluster, exporter)
+    exporter_name = account_text(cluster, exporter)
     remedy = reissue(importer, f"a service import of {_FLOW_CONTROL} from that account")
     return node_finding(
-        title=f"Account {account_words(cluster, importer)} does not import {_FLOW_CONTROL} from {exporter_name}",
+        title=f"Account {account_text(cluster, importer)} does not import {_FLOW_CONTROL} from {exporter_name}",
         detail=f"Stream {stream.name} has stalled on flow control: its replies cannot reach its origin.",
         subject=Subject("stream", stream.name, importer),
         evidence=_evidence_on(sorted(stream.listed_by), f"JWT of {importer}", "a service import", "none"),
@@ -314,7 +314,7 @@ def _broken_import_finding(cluster: Cluster, broken: _BrokenImport, nodes_with_j
     """
     importer, share, certain_refusal, lacking_nodes = broken
     refusal = certain_refusal or _likely_refusal(cluster, share)
-    name = account_words(cluster, importer)
+    name = account_text(cluster, importer)
     nodes = lacking_nodes or nodes_with_jwt
     where = "ACCOUNTZ" if lacking_nodes else f"JWT of {importer}"
     effect = "Requests will get no responders" if share.type == "service" else "Subscribers will get no messages"
@@ -322,7 +322,7 @@ def _broken_import_finding(cluster: Cluster, broken: _BrokenImport, nodes_with_j
     needs_activation = refusal.correction == _NEW_ACTIVATION
     return node_finding(
         title=f"The import of {share.subject} in account {name} is not in effect on {listing(nodes)}",
-        detail=f"{effect} from account {account_words(cluster, share.account)}. {refusal.cause}",
+        detail=f"{effect} from account {account_text(cluster, share.account)}. {refusal.cause}",
         subject=Subject("account", importer),
         evidence=_evidence_on(nodes, where, f"a {share.type} import", "refused"),
         remedies=reissue(importer, refusal.correction),
@@ -357,7 +357,7 @@ def _copies_from_other_account(stream: Stream) -> bool:
 
 def _no_imports_finding(cluster: Cluster, key: str, nodes: tuple[str, ...]) -> Finding:
     """Return the warning that an account mirrors streams of another one, although its JWT has no imports at all."""
-    name = account_words(cluster, key)
+    name = account_text(cluster, key)
     return node_finding(
         title=f"Account {name} mirrors streams of another account, but its JWT has no imports",
         detail="Its mirrors will receive no new messages.",
@@ -383,9 +383,9 @@ def _missing_exports_finding(
     else:
         subjects = "the subjects of mirrors"
         affects_mirrors = True
-    importer_names = listing((account_words(cluster, key) for key in importers), 5)
+    importer_names = listing((account_text(cluster, key) for key in importers), 5)
     return node_finding(
-        title=f"Account {account_words(cluster, exporter)} does not export what {plural(len(importers), 'account')} "
+        title=f"Account {account_text(cluster, exporter)} does not export what {plural(len(importers), 'account')} "
         f"{verb(len(importers), 'imports', 'import')} from it",
         detail=f"No messages on {subjects} will reach {importer_names}.",
         subject=Subject("account", exporter),

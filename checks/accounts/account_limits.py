@@ -28,8 +28,8 @@ from symphony_doctor.internal_api import by_key, gaps_of, node_finding, require,
 
 from ..common.causes import DIVIDED
 from ..common.consumer_tiers import ConsumerCount, consumer_counts
-from ..common.trust import account_holders
-from ..common.wording import account_words, listing, verb
+from ..common.trust import nodes_with_account_jwts
+from ..common.wording import account_text, listing, verb
 from ..remedies.commands import option, reissue, report
 
 
@@ -68,7 +68,7 @@ def account_limit(cluster: Cluster, *, most_percent: float = 90.0) -> Iterator[F
     streams_by_account = by_key((stream.account, stream) for stream in cluster.streams)
     # a locked account is reported only if it has streams
     locked_accounts = [key for key in _locked_accounts(cluster) if key in streams_by_account]
-    nodes_by_locked_account = account_holders(cluster, locked_accounts)
+    nodes_by_locked_account = nodes_with_account_jwts(cluster, locked_accounts)
     for account in cluster.accounts:
         if account.key in nodes_by_locked_account:
             yield _locked_account_finding(cluster, account, nodes_by_locked_account[account.key])
@@ -296,7 +296,7 @@ def _limit_finding(
         detail = f"At the limit, {consequence}."
         severity = Severity.WARNING
     return node_finding(
-        title=f"Account {account_words(cluster, account.key)} has {used} of {limit} allowed {resource}{place}",
+        title=f"Account {account_text(cluster, account.key)} has {used} of {limit} allowed {resource}{place}",
         detail=detail,
         subject=Subject("account", account.key),
         evidence=evidence,

@@ -13,9 +13,10 @@ from msgspec.structs import replace
 from symphony_doctor.api import (
     AccountFile,
     AnyStep,
-    Aside,
+    BackupLocation,
     Cluster,
     EvidenceEntry,
+    EvidenceState,
     Finding,
     Flaw,
     Gap,
@@ -32,7 +33,6 @@ from symphony_doctor.api import (
     Seen,
     SettingChange,
     Severity,
-    State,
     Subject,
     Token,
     check,
@@ -47,7 +47,7 @@ from ..common.deletions import partial_deletions
 from ..common.ongoing_complaints import duration
 from ..common.trust import account_flaw, account_issuers, is_trusted, partly_listed_keys, retired_keys
 from ..common.unread import read_first
-from ..common.wording import account_words, listing, verb
+from ..common.wording import account_text, listing, verb
 from ..remedies.commands import edit, option, push_account, reissue
 from ..remedies.paths import parent
 
@@ -123,7 +123,7 @@ def account_jwt_missing(cluster: Cluster, *, spreading_seconds: int = 120) -> It
         if account in new_accounts:
             detail += f" The JWT is new and may still propagate. Check again in {duration(spreading_seconds)}."
         yield node_finding(
-            title=f"The JWT of account {account_words(cluster, account)} is missing on {listing(lacking)}",
+            title=f"The JWT of account {account_text(cluster, account)} is missing on {listing(lacking)}",
             detail=detail,
             subject=Subject("account", account),
             nodes=lacking,
@@ -406,7 +406,7 @@ def _differing_jwt_finding(cluster: Cluster, account: str, tokens_by_node: dict[
         state = f"is outdated on {listing(other_nodes)}"
         detail = f"{source_node} has a newer one. Limits and permissions may depend on the node."
     return node_finding(
-        title=f"The JWT of account {account_words(cluster, account)} {state}",
+        title=f"The JWT of account {account_text(cluster, account)} {state}",
         detail=detail,
         subject=Subject("account", account),
         nodes=other_nodes,
@@ -516,7 +516,7 @@ def _invalid_jwt_finding(
         if not is_used:
             severity = Severity.WARNING
     return node_finding(
-        title=f"The JWT of account {account_words(cluster, account)} is not valid on {listing(nodes)}",
+        title=f"The JWT of account {account_text(cluster, account)} is not valid on {listing(nodes)}",
         detail=f"On {nodes[0]} it {flaws[nodes[0]]}. {_describe_effect(cluster, account, nodes)}",
         subject=Subject("account", account),
         nodes=nodes,
@@ -596,7 +596,7 @@ def _move_aside(paths_by_node: Mapping[str, list[str]]) -> tuple[AnyStep, ...]:
     for node, paths in paths_by_node.items():
         for path in paths[:_MAX_MOVED_FILES]:
             _, _, file_name = path.rpartition("/")
-            commands.append(MoveAside(path, Aside(parent(paths[0]), f"/{file_name}"), node=node))
+            commands.append(MoveAside(path, BackupLocation(parent(paths[0]), f"/{file_name}"), node=node))
     return tuple(commands)
 
 
@@ -679,8 +679,10 @@ def _files_by_account(cluster: Cluster) -> tuple[dict[str, dict[str, _ResolverFi
         for file in seen.value:
             if file.is_unread:
                 continue  # it is reported once, as a gap of the whole directory
-            if isinstance(file.token, Flaw) and file.token.reason == State.CONTRADICTORY.value:
-                changing_gaps.append(Gap(node, Missing(State.CONTRADICTORY, file.token.detail, file.path(seen.where))))
+            if isinstance(file.token, Flaw) and file.token.reason == EvidenceState.CONTRADICTORY.value:
+                changing_gaps.append(
+                    Gap(node, Missing(EvidenceState.CONTRADICTORY, file.token.detail, file.path(seen.where)))
+                )
                 continue
             files.setdefault(file.account, {})[node] = _ResolverFile(file, operator)
     return files, (*file_gaps, *operator_gaps, *changing_gaps)

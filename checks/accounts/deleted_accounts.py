@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from symphony_doctor.api import (
     AnyStep,
-    Aside,
+    BackupLocation,
     ByHand,
     Cluster,
     EvidenceEntry,
@@ -26,8 +26,8 @@ from symphony_doctor.api import (
 from symphony_doctor.internal_api import gaps_of, node_finding
 
 from ..common.causes import DIVIDED
-from ..common.deletions import Deletion, partial_deletions
-from ..common.wording import listing, token_words, verb
+from ..common.deletions import AccountDeletion, partial_deletions
+from ..common.wording import listing, token_text, verb
 from ..remedies.commands import WAIT_UP, push_commands, restart_commands
 
 
@@ -65,7 +65,7 @@ def account_deleted_partly(cluster: Cluster) -> Iterator[Finding | Gap]:
         yield _finding(cluster, deletion)
 
 
-def _finding(cluster: Cluster, deletion: Deletion) -> Finding:
+def _finding(cluster: Cluster, deletion: AccountDeletion) -> Finding:
     """Return the finding that some nodes have missed the deletion of an account, and still have its JWT.
 
     The JWT can also be back on a node that had deleted it. Either it came from a node that missed the deletion, or
@@ -74,7 +74,7 @@ def _finding(cluster: Cluster, deletion: Deletion) -> Finding:
     """
     key = deletion.token.subject
     nodes_that_missed = deletion.origins
-    nodes_with_jwt = deletion.holders
+    nodes_with_jwt = deletion.nodes_with_jwt
     missed_on = [node.name for node in nodes_that_missed]
     deleted_on = [node.name for node in deletion.deleted]
     severity = None  # that of the check
@@ -95,7 +95,7 @@ def _finding(cluster: Cluster, deletion: Deletion) -> Finding:
         detail = f"Its users can log in through {listing(missed_on)}, and through every node after its next restart."
     evidence = _deletion_evidence(deletion)
     return node_finding(
-        title=f"Account {token_words(deletion.token)} was deleted on {listing(deleted_on)}, {state}",
+        title=f"Account {token_text(deletion.token)} was deleted on {listing(deleted_on)}, {state}",
         detail=detail,
         subject=Subject("account", key),
         nodes=missed_on,
@@ -106,14 +106,14 @@ def _finding(cluster: Cluster, deletion: Deletion) -> Finding:
     )
 
 
-def _deletion_evidence(deletion: Deletion) -> list[EvidenceEntry]:
+def _deletion_evidence(deletion: AccountDeletion) -> list[EvidenceEntry]:
     """Return the files or requests that show the deletion of an account, and then the nodes that have its JWT."""
     evidence = [
         EvidenceEntry(node, where, "the same on all nodes", "deleted") for node, where in deletion.signs.items()
     ]
     evidence += [
         EvidenceEntry(node.name, node.accounts.where, "no JWT of a deleted account", f"{deletion.token.subject}.jwt")
-        for node in deletion.holders
+        for node in deletion.nodes_with_jwt
     ]
     return evidence
 
@@ -128,16 +128,16 @@ def _resolver_directory(cluster: Cluster, node: Node) -> str:
 
 def _move_file_aside(cluster: Cluster, node: Node, file: str) -> AnyStep:
     directory = _resolver_directory(cluster, node)
-    return MoveAside(f"{directory}/{file}", Aside(f"{directory}/{file}"), node=node.name)
+    return MoveAside(f"{directory}/{file}", BackupLocation(f"{directory}/{file}"), node=node.name)
 
 
-def _delete_again(cluster: Cluster, deletion: Deletion) -> Remedy:
+def _delete_again(cluster: Cluster, deletion: AccountDeletion) -> Remedy:
     """Return the remedy that completes a deletion, on the nodes that still have the JWT.
 
     All files are moved aside before the first restart, because a starting node would fetch the JWT from any other.
     """
     key = deletion.token.subject
-    nodes_with_jwt = deletion.holders
+    nodes_with_jwt = deletion.nodes_with_jwt
     title = f"Delete the account again, or move its JWT aside on {listing(node.name for node in nodes_with_jwt)}"
     running = [node.name for node in nodes_with_jwt if not node.is_down]
     if running:
@@ -157,7 +157,7 @@ def _delete_again(cluster: Cluster, deletion: Deletion) -> Remedy:
     )
 
 
-def _restore_account(cluster: Cluster, deletion: Deletion) -> Remedy:
+def _restore_account(cluster: Cluster, deletion: AccountDeletion) -> Remedy:
     """Return the remedy that undoes a deletion: push the JWT from a node that missed it, and restart the others.
 
     A server that deleted the account accepts it only after a restart. Before that restart, the file KEY.jwt.deleted

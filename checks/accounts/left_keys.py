@@ -25,7 +25,7 @@ from symphony_doctor.api import (
 from symphony_doctor.internal_api import gaps_of, node_finding
 
 from ..common.causes import DIVIDED
-from ..common.wording import account_words, listing
+from ..common.wording import account_text, listing
 
 _MAX_NAMED_ACCOUNTS = 3
 
@@ -118,7 +118,7 @@ def _connected_owners(node: Node) -> dict[str, bool | None]:
 
 def _finding(cluster: Cluster, abandoned_keys: list[tuple[Account, str]]) -> Finding:
     """Return one finding on all abandoned keys, each with its account: one command left them, and one removes them."""
-    names = list(dict.fromkeys(account_words(cluster, account.key) for account, _ in abandoned_keys))
+    names = list(dict.fromkeys(account_text(cluster, account.key) for account, _ in abandoned_keys))
     account_count = plural(len(names), "account")
     accounts = listing(names, _MAX_NAMED_ACCOUNTS)
     return node_finding(

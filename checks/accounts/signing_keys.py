@@ -28,7 +28,7 @@ from symphony_doctor.internal_api import node_finding, node_of, require
 from ..common.causes import DIVIDED
 from ..common.trust import account_issuers, accounts_with_streams, partly_listed_keys, retired_keys
 from ..common.unread import find_out, unread
-from ..common.wording import account_words, listing, short_key
+from ..common.wording import account_text, listing, short_key
 from ..remedies.commands import WAIT_UP, edit, push_commands, restart, restart_commands
 
 _MAX_LISTED_ACCOUNTS = 10
@@ -74,7 +74,7 @@ def signing_key_retired(cluster: Cluster) -> Iterator[Finding | Gap]:
             remedy = find_out(cluster, nodes_to_read, "whether these accounts need new JWTs")
         else:
             remedy = _reissue_and_restart(cluster, accounts)
-        names = listing((account_words(cluster, account) for account in accounts), _MAX_LISTED_ACCOUNTS)
+        names = listing((account_text(cluster, account) for account in accounts), _MAX_LISTED_ACCOUNTS)
         yield node_finding(
             title=f"The operator JWT does not list the key {short_key(key)}, which signed "
             f"{plural(len(accounts), 'account')}",
@@ -145,7 +145,7 @@ def _partly_listed_finding(cluster: Cluster, key: str, lacking: tuple[str, ...],
     A node whose nats.config already has the key needs only a restart. The others copy the JWT from ``source_node``.
     """
     accounts = sorted(account_issuers(cluster)[key])
-    names = listing((account_words(cluster, account) for account in accounts), _MAX_LISTED_ACCOUNTS)
+    names = listing((account_text(cluster, account) for account in accounts), _MAX_LISTED_ACCOUNTS)
     with_renewed_file = [node for node in lacking if _has_key_in_file(cluster, node, key)]
     with_outdated_file = [node for node in lacking if node not in with_renewed_file]
     remedies = []

@@ -24,7 +24,7 @@ from symphony_doctor.api import (
 from symphony_doctor.internal_api import cluster_finding
 
 from ..common.causes import REPLACED_IDENTITY
-from ..common.wording import minute_words, time_words
+from ..common.wording import minute_text, time_text
 
 _HOUR = 3600
 _DAY = 24 * _HOUR
@@ -72,7 +72,7 @@ def backup_too_old(cluster: Cluster, *, most_hours: float = 36.0) -> Iterator[Fi
 
     expected = f"a complete backup within {most_hours:g} hours"
     if newest is not None:
-        started = time_words(newest.started_at)
+        started = time_text(newest.started_at)
         detail = f"A restore would lose everything that was written since {started}."
         evidence = [EvidenceEntry("cluster", newest.folder, expected, f"started {started}")]
     else:
@@ -136,7 +136,7 @@ def _why_no_backup_counts(backups: Backups, unfinished: list[BackupSummary]) -> 
 def _format_age(seconds: float) -> str:
     if seconds >= 3 * _DAY:
         return plural(int(seconds // _DAY), "day")
-    return plural(int(seconds // _HOUR), "hour") if seconds >= _HOUR else minute_words(seconds)
+    return plural(int(seconds // _HOUR), "hour") if seconds >= _HOUR else minute_text(seconds)
 
 
 def _save_backup(backups: Backups, *, is_foreign: bool) -> Remedy:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from msgspec import Struct
-from symphony_doctor.api import Cluster, Gap, Iterator, Missing, Seen, State
+from symphony_doctor.api import Cluster, EvidenceState, Gap, Iterator, Missing, Seen
 from symphony_doctor.internal_api import node_of, read_at
 
 
@@ -16,7 +16,7 @@ def is_young(cluster: Cluster, name: str, seconds: float) -> bool:
     return isinstance(server, Seen) and abs(read_at(cluster, server) - server.value.started_at) < seconds
 
 
-def electing(cluster: Cluster, seconds: float) -> Iterator[Gap]:
+def gaps_during_elections(cluster: Cluster, seconds: float) -> Iterator[Gap]:
     """Yield a gap for each server that started less than ``seconds`` ago, because it may still elect a leader.
 
     Yield nothing if a node is down.
@@ -24,7 +24,8 @@ def electing(cluster: Cluster, seconds: float) -> Iterator[Gap]:
     if any(node.is_down for node in cluster.nodes):
         return
     why = Missing(
-        State.CONTRADICTORY, f"its server just started, and an election can take {seconds:g} s; check again later"
+        EvidenceState.CONTRADICTORY,
+        f"its server just started, and an election can take {seconds:g} s; check again later",
     )
     for node in cluster.nodes:
         if is_young(cluster, node.name, seconds):
@@ -35,20 +36,20 @@ THIS_MACHINE = ""
 """The name under which the doctor's own clock takes part."""
 
 
-class Clock(Struct, frozen=True):
+class ClockOffset(Struct, frozen=True):
     """A clock's offset to this machine's, and how wrong that may be at most; seconds."""
 
     offset: float
     uncertainty: float
 
 
-def odd_clocks(clocks: Mapping[str, Clock], max_seconds: float) -> tuple[tuple[str, ...], float]:
+def find_wrong_clocks(clocks: Mapping[str, ClockOffset], max_seconds: float) -> tuple[tuple[str, ...], float]:
     """Return the names of the wrong clocks, and the median offset of the right ones.
 
     The right clocks are the largest group of servers that agree within ``max_seconds``. Between groups of one size,
     the doctor's own clock decides. Its name, ``THIS_MACHINE``, is returned only if no server's clock is wrong.
     """
-    all_clocks = {**clocks, THIS_MACHINE: Clock(0.0, 0.0)}
+    all_clocks = {**clocks, THIS_MACHINE: ClockOffset(0.0, 0.0)}
     groups = [_group_from(slowest, all_clocks, max_seconds) for slowest in all_clocks.values()]
     right_names = max(groups, key=_rank_of_group)
     wrong_names = all_clocks.keys() - set(right_names)
@@ -57,7 +58,7 @@ def odd_clocks(clocks: Mapping[str, Clock], max_seconds: float) -> tuple[tuple[s
     return wrong_servers or tuple(wrong_names), right_offsets[len(right_offsets) // 2]
 
 
-def _group_from(slowest: Clock, clocks: Mapping[str, Clock], max_seconds: float) -> list[str]:
+def _group_from(slowest: ClockOffset, clocks: Mapping[str, ClockOffset], max_seconds: float) -> list[str]:
     """Return the names of the clocks that are not behind ``slowest``, and at most ``max_seconds`` ahead of it."""
     return [
         name
@@ -71,5 +72,5 @@ def _rank_of_group(names: list[str]) -> tuple[int, bool, list[str]]:
     return len(set(names) - {THIS_MACHINE}), THIS_MACHINE in names, sorted(names)
 
 
-def _differ(first: Clock, second: Clock, max_seconds: float) -> bool:
+def _differ(first: ClockOffset, second: ClockOffset, max_seconds: float) -> bool:
     return abs(first.offset - second.offset) - first.uncertainty - second.uncertainty > max_seconds

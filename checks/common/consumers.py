@@ -8,11 +8,11 @@ from symphony_doctor.api import (
     Cluster,
     Consumer,
     Delivery,
+    EvidenceState,
     Gap,
     Iterator,
     Missing,
     Seen,
-    State,
     Stream,
     StreamState,
     Subject,
@@ -26,7 +26,7 @@ _ACTIVE_SECONDS = 5.0
 """Seconds since its last delivery within which a consumer counts as active."""
 
 
-class Reader(Struct, frozen=True):
+class ConsumerReading(Struct, frozen=True):
     """A consumer with the node that leads it, and its stream with the state that the stream's leader reports."""
 
     node: str
@@ -85,10 +85,10 @@ def delivery_gaps(cluster: Cluster) -> Iterator[Gap]:
     """Yield a gap for each server whose consumers are not all known with their filters and positions."""
     yield from consumer_gaps(cluster)
     for node in sorted({node for node, consumer in reported_consumers(cluster) if consumer.delivery is None}):
-        yield Gap(node, Missing(State.NOT_ASKED, "the bundle has no filters and positions of consumers"))
+        yield Gap(node, Missing(EvidenceState.NOT_ASKED, "the bundle has no filters and positions of consumers"))
 
 
-def deliveries(cluster: Cluster) -> Iterator[Reader]:
+def deliveries(cluster: Cluster) -> Iterator[ConsumerReading]:
     """Yield each consumer of which the position and the stream are known."""
     for node, consumer in led_consumers(cluster):
         stream = cluster.stream(consumer.account, consumer.stream)
@@ -96,7 +96,7 @@ def deliveries(cluster: Cluster) -> Iterator[Reader]:
             continue
         state = retention.led_state(stream)
         if state is not None:
-            yield Reader(node, consumer, consumer.delivery, stream, state)
+            yield ConsumerReading(node, consumer, consumer.delivery, stream, state)
 
 
 def earlier_deliveries(cluster: Cluster) -> dict[tuple[str, str, str], Delivery]:

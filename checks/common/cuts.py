@@ -24,7 +24,7 @@ _ROUND_SECONDS = 5
 """People set timeouts to multiples of so many seconds."""
 
 
-class Limit(Enum):
+class ConnectionLimit(Enum):
     """The kind of limit that closes connections."""
 
     IDLE = auto()
@@ -33,10 +33,10 @@ class Limit(Enum):
     """an idle timeout that drops a connection without closing it"""
 
 
-class Cut(Struct, frozen=True):
+class ConnectionCut(Struct, frozen=True):
     """Connections that a limit of about ``seconds`` has ended."""
 
-    limit: Limit
+    limit: ConnectionLimit
     seconds: float
     connections: tuple[ClientConnection, ...]
 
@@ -46,7 +46,7 @@ class Cut(Struct, frozen=True):
         return max(connection.ended_at for connection in self.connections)
 
 
-def find_cut(connections: Iterable[ClientConnection], ping_interval: float, min_count: float) -> Cut | None:
+def find_cut(connections: Iterable[ClientConnection], ping_interval: float, min_count: float) -> ConnectionCut | None:
     """Return the limit that has ended at least ``min_count`` connections of one address and port, or ``None``.
 
     Only clients that logged in count, and the doctor's own connections do not.
@@ -62,7 +62,7 @@ def find_cut(connections: Iterable[ClientConnection], ping_interval: float, min_
 
 def _find_idle_timeout(
     clients: list[ClientConnection], closed_remotely: list[ClientConnection], ping_interval: float, min_count: float
-) -> Cut | None:
+) -> ConnectionCut | None:
     """Return the connections that a proxy or firewall has closed after the same silence; ``None`` if there are none.
 
     ``clients`` are all connections, and ``closed_remotely`` those that the server has not ended itself. A group
@@ -78,7 +78,7 @@ def _find_idle_timeout(
         # the timer of a proxy restarts at the last traffic, whether that was the server's first ping or a message
         points_to_proxy = _follows_first_ping(group, min_count) or _follows_last_message(group, seconds)
         if points_to_proxy and _is_limit(group, _of_same_programs(group, clients), _silence):
-            return Cut(Limit.IDLE, seconds, tuple(group))
+            return ConnectionCut(ConnectionLimit.IDLE, seconds, tuple(group))
     return None
 
 
@@ -146,7 +146,7 @@ def _follows_last_message(group: list[ClientConnection], seconds: float) -> bool
 
 def _find_lifetime_limit(
     clients: list[ClientConnection], closed_remotely: list[ClientConnection], min_count: float
-) -> Cut | None:
+) -> ConnectionCut | None:
     """Return the connections of different clients that were closed at the same age, against the clients' will.
 
     They show that a proxy or firewall limits how long a connection may live. Return ``None`` if there is no such group
@@ -178,7 +178,7 @@ def _was_end_unwanted(group: list[ClientConnection], clients: list[ClientConnect
     return _most_reconnected(group, clients) or are_many_browsers
 
 
-def _choose_lifetime_or_idle_limit(group: list[ClientConnection]) -> Cut:
+def _choose_lifetime_or_idle_limit(group: list[ClientConnection]) -> ConnectionCut:
     """Return the limit that best explains why a ``group`` of connections ended at the same age.
 
     If the connections were idle for most of their life, an idle timeout fits as well as a lifetime limit. People
@@ -189,18 +189,18 @@ def _choose_lifetime_or_idle_limit(group: list[ClientConnection]) -> Cut:
     were_mostly_idle = 2 * silence > age
     is_silence_rounder = abs(remainder(silence, _ROUND_SECONDS)) < abs(remainder(age, _ROUND_SECONDS))
     if were_mostly_idle and is_silence_rounder:
-        return Cut(Limit.IDLE, silence, tuple(group))
-    return Cut(Limit.LIFETIME, age, tuple(group))
+        return ConnectionCut(ConnectionLimit.IDLE, silence, tuple(group))
+    return ConnectionCut(ConnectionLimit.LIFETIME, age, tuple(group))
 
 
-def _find_silent_timeout(clients: list[ClientConnection], min_count: float) -> Cut | None:
+def _find_silent_timeout(clients: list[ClientConnection], min_count: float) -> ConnectionCut | None:
     """Return the connections of different clients that stopped responding to pings after the same idle time."""
     stale = [connection for connection in clients if connection.ending is Ending.STALE]
     for group in _peaks(stale, _silence, min_count):
         # one program that hangs, or laptops that sleep, lose their connections in the same way
         are_different_clients = len({(connection.program, connection.user) for connection in group}) > 1
         if are_different_clients and _is_limit(group, clients, _silence):
-            return Cut(Limit.SILENT, median(map(_silence, group)), tuple(group))
+            return ConnectionCut(ConnectionLimit.SILENT, median(map(_silence, group)), tuple(group))
     return None
 
 

@@ -6,8 +6,10 @@ from msgspec import Struct
 from symphony_doctor.api import Cluster, Iterator, Mapping, Node, Seen, Token
 
 
-class Deletion(Struct, frozen=True):
-    """An account that the nodes ``deleted`` have deleted, while the ``holders`` have its JWT. A node can be both.
+class AccountDeletion(Struct, frozen=True):
+    """An account that the nodes ``deleted`` have deleted, while the ``nodes_with_jwt`` have its JWT.
+
+    A node can be both.
 
     ``signs`` are the files or requests that show the deletion, by node.
     """
@@ -15,15 +17,15 @@ class Deletion(Struct, frozen=True):
     token: Token
     signs: Mapping[str, str]
     deleted: tuple[Node, ...]
-    holders: tuple[Node, ...]
+    nodes_with_jwt: tuple[Node, ...]
 
     @property
     def origins(self) -> tuple[Node, ...]:
         """Return the nodes that have missed the deletion."""
-        return tuple(node for node in self.holders if node.name not in self.signs)
+        return tuple(node for node in self.nodes_with_jwt if node.name not in self.signs)
 
 
-def partial_deletions(cluster: Cluster) -> Iterator[Deletion]:
+def partial_deletions(cluster: Cluster) -> Iterator[AccountDeletion]:
     """Yield each deletion of an account that some node has missed.
 
     A deletion does not count if the account has a newer JWT, or if the deleted JWT has expired anyway. Neither does it
@@ -37,7 +39,7 @@ def partial_deletions(cluster: Cluster) -> Iterator[Deletion]:
         signs = signs_by_account[key]
         nodes_with_sign = tuple(node for node in cluster.nodes if node.name in signs)
         nodes_with_jwt = _nodes_with_jwt(cluster, key)
-        deletion = Deletion(token, signs, nodes_with_sign, nodes_with_jwt)
+        deletion = AccountDeletion(token, signs, nodes_with_sign, nodes_with_jwt)
         is_obsolete = _is_reissued_or_expired(cluster, token)
         if _is_missed(deletion, nodes_with_jwt) and not is_obsolete:
             yield deletion
@@ -70,7 +72,7 @@ def _is_reissued_or_expired(cluster: Cluster, deleted_token: Token) -> bool:
     return is_reissued or is_expired
 
 
-def _is_missed(deletion: Deletion, nodes_with_jwt: tuple[Node, ...]) -> bool:
+def _is_missed(deletion: AccountDeletion, nodes_with_jwt: tuple[Node, ...]) -> bool:
     """Tell whether some node is known to have the JWT of an account without any sign of its deletion."""
     is_jwt_back = deletion.signs.keys() <= {node.name for node in nodes_with_jwt}
     if is_jwt_back and "ACCOUNTZ" not in deletion.signs.values():

@@ -8,7 +8,7 @@ from msgspec import Struct
 from symphony_doctor.api import Remedy
 from symphony_doctor.internal_api import doctor_command
 
-from .ongoing_complaints import Complaint
+from .ongoing_complaints import LogComplaint
 
 TLS = "TLS"
 """The first word of ``LogEvent.about`` for a route that fails in the handshake. A second word names the cause."""
@@ -68,7 +68,7 @@ _CAUSES = {
 """By the second word, the most specific one first."""
 
 
-def handshake_cause(complaints: Iterable[Complaint]) -> tuple[HandshakeCause, list[Complaint]] | None:
+def handshake_cause(complaints: Iterable[LogComplaint]) -> tuple[HandshakeCause, list[LogComplaint]] | None:
     """Return the most specific cause that some complaints state, with those complaints; ``None`` if they state none."""
     all_complaints = list(complaints)
     for keyword, cause in _CAUSES.items():

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from symphony_doctor.api import (
     Cluster,
     EvidenceEntry,
+    EvidenceState,
     Gap,
     Log,
     LogEvent,
@@ -17,12 +18,11 @@ from symphony_doctor.api import (
     Missing,
     Node,
     Seen,
-    State,
     known,
 )
 from symphony_doctor.internal_api import last_start, read_at, timing
 
-from .wording import time_words
+from .wording import time_text
 
 FEWEST = 3
 """The number of lines that make a complaint more than a coincidence."""
@@ -43,7 +43,7 @@ _RECONNECTED_ROUTES = 2
 _SETTLED_SECONDS = 5.0
 
 
-class Complaint(Struct, frozen=True):
+class LogComplaint(Struct, frozen=True):
     """A complaint that goes on in the log of ``node``."""
 
     node: str
@@ -83,8 +83,8 @@ def current_logs(cluster: Cluster) -> tuple[dict[str, Seen[tuple[Log, ...]]], tu
 def _outdated_logs_gap(name: str, logs: Seen[tuple[Log, ...]]) -> Gap:
     """Return the gap which explains that all logs of a node are too old to be used."""
     last_at = max(log.last_at or 0.0 for log in logs.value)
-    why = f"its log ends at {time_words(last_at)}, so it does not show the current state"
-    return Gap(name, Missing(State.NOT_ASKED, why, logs.where))
+    why = f"its log ends at {time_text(last_at)}, so it does not show the current state"
+    return Gap(name, Missing(EvidenceState.NOT_ASKED, why, logs.where))
 
 
 def _is_history(cluster: Cluster, name: str, log: Log) -> bool:
@@ -128,7 +128,7 @@ def ongoing_complaints(
     *,
     lasts_seconds: float,
     silent_seconds: float,
-) -> Iterator[Complaint]:
+) -> Iterator[LogComplaint]:
     """Yield the log complaints of one kind that still continue, node by node.
 
     A complaint must have lasted ``lasts_seconds``, and its last line must be at most ``silent_seconds`` before the
@@ -141,7 +141,7 @@ def ongoing_complaints(
             yield complaint
 
 
-def _precedes_start(complaint: Complaint, end: float | None, starts: Iterable[float]) -> bool:
+def _precedes_start(complaint: LogComplaint, end: float | None, starts: Iterable[float]) -> bool:
     """Tell whether another node has started since the last line. If that was no repair, more lines follow."""
     last_at = complaint.event.last_at
     own_start = complaint.log.started_at or 0.0
@@ -152,7 +152,7 @@ def _precedes_start(complaint: Complaint, end: float | None, starts: Iterable[fl
     return any(earliest < start <= end + timing.SAME_START for start in starts)
 
 
-def complaints_of_missing_routes(cluster: Cluster) -> Iterator[Complaint]:
+def complaints_of_missing_routes(cluster: Cluster) -> Iterator[LogComplaint]:
     """Yield the route errors of the last minute, for a caller that knows that a route is missing.
 
     Routes that the log shows as open do not end an error here: they may have been refused since the log was read.
@@ -166,14 +166,14 @@ def complaints_of_missing_routes(cluster: Cluster) -> Iterator[Complaint]:
 
 def _complaints(
     cluster: Cluster, logs: Mapping[str, Seen[tuple[Log, ...]]], kind: LogKind
-) -> Iterator[tuple[Complaint, float | None]]:
+) -> Iterator[tuple[LogComplaint, float | None]]:
     """Yield all complaints of one kind, each with the end of its log."""
     for node in cluster.nodes:
         if node.name not in logs:
             continue
         for log in logs[node.name].value:
             log_end = end_of(cluster, node, log)
-            yield from ((Complaint(node.name, log, event), log_end) for event in log.events if event.kind is kind)
+            yield from ((LogComplaint(node.name, log, event), log_end) for event in log.events if event.kind is kind)
 
 
 def _is_ongoing(log: Log, event: LogEvent, log_end: float | None, lasts_seconds: float, silent_seconds: float) -> bool:

@@ -6,13 +6,13 @@ from functools import cache
 
 from msgspec import Struct
 from symphony_doctor.api import Cluster, Iterator, Stream, StreamState
-from symphony_doctor.internal_api import retention, stored_subjects, texts, timing
+from symphony_doctor.internal_api import retention, setting_values, stored_subjects, timing
 
 _MAX_MIRROR_DEPTH = 4
 """Mirrors of mirrors that are followed; a configuration can have a circle."""
 
 
-class Link(Struct, frozen=True):
+class OriginLink(Struct, frozen=True):
     """A mirror, or one source of a stream, with its origin. ``path`` is ``mirror`` or ``sources.N`` in the settings."""
 
     stream: Stream
@@ -27,7 +27,7 @@ class Link(Struct, frozen=True):
     @property
     def filters(self) -> tuple[str, ...]:
         """Return the subjects that are copied; none if all are."""
-        return texts(self.stream.config, rf"{self.path}\.(filter_subject|subject_transforms\.\d+\.src)")
+        return setting_values(self.stream.config, rf"{self.path}\.(filter_subject|subject_transforms\.\d+\.src)")
 
     @property
     def has_start(self) -> bool:
@@ -37,7 +37,7 @@ class Link(Struct, frozen=True):
         )
 
 
-class Links:
+class OriginLinks:
     """Finds origins. One in another cluster or JetStream domain, or one that is ambiguous, has no link."""
 
     def __init__(self, cluster: Cluster) -> None:
@@ -46,21 +46,21 @@ class Links:
         self._stream = cache(cluster.stream)
         self._exporters = cache(self._exporters_to)
 
-    def __iter__(self) -> Iterator[Link]:
+    def __iter__(self) -> Iterator[OriginLink]:
         """Yield the links of all streams."""
         for stream in self._cluster.streams:
             if stream.config.mirror is not None or stream.config.sources:
                 yield from self.of(stream)
 
-    def of(self, stream: Stream) -> Iterator[Link]:
+    def of(self, stream: Stream) -> Iterator[OriginLink]:
         """Yield the links of one stream."""
         config = stream.config
         names = {"mirror": config.mirror} | {f"sources.{index}": source for index, source in enumerate(config.sources)}
         for path, name in names.items():
             if name is not None and (origin := self._origin(stream, path, name)) is not None:
-                yield Link(stream, path, origin)
+                yield OriginLink(stream, path, origin)
 
-    def namesakes(self) -> Iterator[tuple[str, StreamState]]:
+    def possible_origins(self) -> Iterator[tuple[str, StreamState]]:
         """Yield the name and the state of each stream that can be the origin of a mirror, judged by its name alone.
 
         A mirror that agrees with all streams of its origin's name needs no link. That is most of a large cluster.
@@ -75,7 +75,7 @@ class Links:
         """Return patterns for all subjects that new messages of a stream can have; ``None`` if they are unknown."""
         for _ in range(_MAX_MIRROR_DEPTH):
             link = next(self.of(stream), None) if stream.config.mirror is not None else None
-            if link is None or texts(stream.config, r".*transform.*\.dest"):
+            if link is None or setting_values(stream.config, r".*transform.*\.dest"):
                 return stored_subjects(stream.config)
             stream = link.origin
         return None

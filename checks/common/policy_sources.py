@@ -12,7 +12,7 @@ _PORTS = {"http": 80, "ws": 80, "https": 443, "wss": 443}
 _SECURE = {"http": "https", "ws": "wss"}
 
 
-class Target(Struct, frozen=True):
+class PolicyTarget(Struct, frozen=True):
     """An address that a page connects to. ``None`` is unknown.
 
     With ``is_own``, it has the origin of the page. With ``is_mapped``, browsers may know its port by another number.
@@ -26,13 +26,13 @@ class Target(Struct, frozen=True):
     is_mapped: bool = False
 
 
-def target_of(url: str) -> Target:
+def target_of(url: str) -> PolicyTarget:
     """Return the target of a URL with a scheme."""
     scheme, host, port, path = _parts(url)
-    return Target(scheme, host, int(port) if port.isdecimal() else _PORTS.get(scheme), path)
+    return PolicyTarget(scheme, host, int(port) if port.isdecimal() else _PORTS.get(scheme), path)
 
 
-def allows(directive: PolicyDirective, target: Target) -> bool | None:
+def allows(directive: PolicyDirective, target: PolicyTarget) -> bool | None:
     """Tell whether a directive allows a connection; ``None`` if that depends on something unknown."""
     answers = [_matches(source, target) for source in directive.sources]
     if PolicyKeyword.SELF in directive.keywords:
@@ -49,7 +49,7 @@ def any_of(answers: list[bool | None]) -> bool | None:
     return None if None in answers else False
 
 
-def _matches(source: str, target: Target) -> bool | None:
+def _matches(source: str, target: PolicyTarget) -> bool | None:
     """Tell whether one source, such as ``wss:`` or ``*.example.com``, allows a target; ``None`` if that is unknown.
 
     A source is an entry in a directive of a Content-Security-Policy, and the target an address that a page loads.
@@ -69,23 +69,23 @@ def _matches(source: str, target: Target) -> bool | None:
     return None if None in answers else True
 
 
-def _is_scheme(scheme: str, target: Target) -> bool:
+def _is_scheme(scheme: str, target: PolicyTarget) -> bool:
     return target.scheme in {scheme, _SECURE.get(scheme)}
 
 
-def _is_host(host: str, target: Target) -> bool | None:
+def _is_host(host: str, target: PolicyTarget) -> bool | None:
     if host == "*" or target.host is None:
         return host == "*" or None
     return target.host.endswith(host[1:]) if host.startswith("*.") else target.host == host
 
 
-def _is_port(port: str, target: Target) -> bool | None:
+def _is_port(port: str, target: PolicyTarget) -> bool | None:
     if port == "*" or (int(port) if port else _PORTS.get(target.scheme)) == target.port:
         return True
     return None if target.is_mapped or target.port is None else False
 
 
-def _is_path(path: str, target: Target) -> bool | None:
+def _is_path(path: str, target: PolicyTarget) -> bool | None:
     if path in {"", "/", target.path}:
         return True
     if target.path is None or target.is_mapped:

@@ -136,7 +136,7 @@ def is_connected(cluster: Cluster, node: Node) -> bool:
     return any(are_connected(node, other) for other in cluster.nodes if other is not node)
 
 
-def nodes_apart(cluster: Cluster, names: Collection[str]) -> tuple[str, ...]:
+def disconnected_nodes(cluster: Cluster, names: Collection[str]) -> tuple[str, ...]:
     """Return the names of both nodes of each configured route that is not open, from ``names`` to a running node."""
     disconnected: set[str] = set()
     running = [node for node in cluster.nodes if node.is_up]

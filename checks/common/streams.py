@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from symphony_doctor.api import Cluster, JetStream, Seen, Stream, StreamKey, Subject, size_words
+from symphony_doctor.api import Cluster, JetStream, Seen, Stream, StreamKey, Subject, format_size
 from symphony_doctor.internal_api import MetaStore, retention
 
 from .wording import by_server_name, listing
@@ -25,7 +25,7 @@ def largest_reservations(jetstream: JetStream, *, is_file: bool) -> str:
             if size > 0:
                 reservations.append((size, stream.config.name))
     reservations.sort(reverse=True)
-    return listing(f"{name} reserves {size_words(size)}" for size, name in reservations[:3])
+    return listing(f"{name} reserves {format_size(size)}" for size, name in reservations[:3])
 
 
 def members_of(cluster: Cluster, stream: Stream) -> tuple[str, ...]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Generator
 from typing import TypeVar
 
-from symphony_doctor.api import Cluster, Evidence, Gap, Missing, Node, Seen, State
+from symphony_doctor.api import Cluster, Evidence, EvidenceState, Gap, Missing, Node, Seen
 from symphony_doctor.internal_api import require
 
 T = TypeVar("T")
@@ -14,7 +14,9 @@ T = TypeVar("T")
 def terminating(node: Node) -> Missing | None:
     """Return why the settings of a node do not count; ``None`` unless its pod terminates."""
     if isinstance(node.pod, Seen) and node.pod.value.is_terminating:
-        return Missing(State.CONTRADICTORY, "its pod is terminating; check again when the new pod runs", node.pod.where)
+        return Missing(
+            EvidenceState.CONTRADICTORY, "its pod is terminating; check again when the new pod runs", node.pod.where
+        )
     return None
 
 

@@ -22,7 +22,7 @@ from symphony_doctor.api import (
 from symphony_doctor.internal_api import items_of
 
 from ..remedies.commands import RESTART
-from .wording import listing, span_words
+from .wording import listing, span_text
 
 
 def renew(certificate: Certificate, nodes: tuple[str, ...]) -> Remedy:
@@ -57,7 +57,7 @@ def validity(begins: float | None, ends: float | None, now: float, soon_days: in
 
 
 def _time(seconds: float) -> str:
-    return span_words(max(60, seconds))
+    return span_text(max(60, seconds))
 
 
 def _unreadable(flaw: Flaw) -> str:
@@ -117,7 +117,7 @@ def accounts_with_streams(cluster: Cluster) -> frozenset[str] | None:
     return frozenset(on_disk | {stream.account for stream in cluster.streams})
 
 
-def account_holders(cluster: Cluster, keys: Iterable[str]) -> dict[str, tuple[str, ...]]:
+def nodes_with_account_jwts(cluster: Cluster, keys: Iterable[str]) -> dict[str, tuple[str, ...]]:
     """Return, for each account key, the nodes that have a JWT of that account."""
     nodes_by_key: dict[str, dict[str, None]] = {key: {} for key in keys}
     if not nodes_by_key:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from symphony_doctor.api import Cluster, Doctor, Kind, Missing, Node, Remedy, State
+from symphony_doctor.api import Cluster, Doctor, EvidenceState, Kind, Missing, Node, Remedy
 from symphony_doctor.internal_api import gaps_in, gaps_of, node_of
 
 from ..remedies.commands import READ_ALL
@@ -38,7 +38,7 @@ def _read_again(cluster: Cluster, names: Collection[str], question: str) -> Reme
     if not reasons:
         return Remedy(f"Find out why the files of {listing(names)} cannot be read: they show {question}", ())
     why = reasons[0].why.rstrip(".")
-    if all(reason.state is State.TIMED_OUT for reason in reasons):
+    if all(reason.state is EvidenceState.TIMED_OUT for reason in reasons):
         title = f"Read the files of {listing(names)} with more time, to see {question} ({why})"
         return Remedy(title, (Doctor("run", ("--timeout", "120s")),))
     title = f"Read the files of {listing(names)} again, to see {question}"
@@ -47,7 +47,7 @@ def _read_again(cluster: Cluster, names: Collection[str], question: str) -> Reme
 
 def _failures(node: Node) -> list[Missing]:
     files = (node.nats_config, node.symphony_config, node.account_files, node.stream_directories, node.store)
-    return [gap.missing for gap in gaps_in(node.name, *files) if gap.missing.state is not State.NOT_ASKED]
+    return [gap.missing for gap in gaps_in(node.name, *files) if gap.missing.state is not EvidenceState.NOT_ASKED]
 
 
 def read_first(cluster: Cluster, kind: Kind, question: str, among: Collection[str] | None = None) -> tuple[Remedy, ...]:
@@ -78,4 +78,4 @@ def if_outvoted(
 def _nodes_with_denied_data(cluster: Cluster) -> tuple[str, ...]:
     """Return the nodes whose store or account files the doctor has no permission to read."""
     gaps = gaps_of(cluster, Kind.STORE, Kind.ACCOUNT_FILES)
-    return tuple(sorted({gap.node for gap in gaps if gap.node and gap.missing.state is State.DENIED}))
+    return tuple(sorted({gap.node for gap in gaps if gap.node and gap.missing.state is EvidenceState.DENIED}))

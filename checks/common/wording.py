@@ -12,12 +12,12 @@ from msgspec.structs import replace
 from symphony_doctor.api import (
     Cluster,
     EvidenceEntry,
+    EvidenceState,
     Gap,
     Missing,
     Node,
     Seen,
     Setting,
-    State,
     Token,
     first_few,
     join_names,
@@ -40,7 +40,7 @@ def comparable_secrets(settings: Settings, keys: Mapping[str, str]) -> Generator
         return settings
     blanked = _blank_secrets(settings)
     why = Missing(
-        State.UNREADABLE,
+        EvidenceState.UNREADABLE,
         "its secrets cannot be compared, because the bundles were made without a common operator seed in "
         "symphony.config",
     )
@@ -60,14 +60,14 @@ def _blank_secrets(settings: Settings) -> Settings:
     return {node: tuple(map(blank, node_settings)) for node, node_settings in settings.items()}
 
 
-def model_of(grouped: list[tuple[str, ...]]) -> str | None:
+def node_to_copy_from(grouped: list[tuple[str, ...]]) -> str | None:
     """Return the node to copy from, of several groups: the first of the largest, none where two are as large."""
     return None if len(grouped[0]) == len(grouped[1]) else grouped[0][0]
 
 
 def usual(grouped: list[tuple[str, ...]], shown: dict[str, str]) -> str:
     """Return what most nodes have, in words."""
-    model = model_of(grouped)
+    model = node_to_copy_from(grouped)
     return shown[model] if model else "the same on all nodes"
 
 
@@ -80,12 +80,12 @@ def listing(names: Iterable[str], most: int = 6) -> str:
     return first_few(all_names, most) if len(all_names) > most else join_names(all_names)
 
 
-def minute_words(seconds: float) -> str:
+def minute_text(seconds: float) -> str:
     """Return ``3 minutes``; a shorter time is ``1 minute``."""
     return plural(max(1, round(seconds / 60)), "minute")
 
 
-def span_words(seconds: float) -> str:
+def span_text(seconds: float) -> str:
     """Return a time in its largest whole unit: ``3 days``, ``1 minute``."""
     for size, word in ((86_400, "day"), (3600, "hour"), (60, "minute")):
         if seconds >= size:
@@ -93,7 +93,7 @@ def span_words(seconds: float) -> str:
     return plural(max(1, int(seconds)), "second")
 
 
-def time_words(seconds: float) -> str:
+def time_text(seconds: float) -> str:
     """Return a time in Unix seconds as `2026-01-31 02:00 UTC`."""
     return f"{datetime.fromtimestamp(seconds, UTC):%Y-%m-%d %H:%M} UTC"
 
@@ -143,7 +143,7 @@ def short_key(key: str) -> str:
     return f"{key[:6]}…{key[-4:]}" if len(key) > 16 else key  # noqa: PLR2004 - shorter is readable whole
 
 
-def token_words(token: Token) -> str:
+def token_text(token: Token) -> str:
     """Name a JWT by its subject and its given name."""
     name = f" ({token.name})" if token.name and token.name != token.subject else ""
     return f"{short_key(token.subject)}{name}"
@@ -155,7 +155,7 @@ def by_server_name(cluster: Cluster) -> dict[str, Node]:
     return {node.peer_name: node for node in cluster.nodes} | named
 
 
-def account_words(cluster: Cluster, key: str) -> str:
+def account_text(cluster: Cluster, key: str) -> str:
     """Name an account for people: its name where one is known, and its key."""
     account = cluster.account(key)
     return f"{account.name} ({short_key(key)})" if account is not None and account.name else short_key(key)
@@ -163,7 +163,7 @@ def account_words(cluster: Cluster, key: str) -> str:
 
 def login(cluster: Cluster, key: str) -> str:
     """Return the precondition of a remedy that a user of an account must apply."""
-    return f"Use credentials of account {account_words(cluster, key)}"
+    return f"Use credentials of account {account_text(cluster, key)}"
 
 
 def release_order(version: str) -> tuple[list[int], bool, list[int], str]:

@@ -12,6 +12,7 @@ from symphony_doctor.api import (
     CopyConfiguration,
     DamagedFiles,
     EvidenceEntry,
+    EvidenceState,
     Finding,
     Gap,
     Inspect,
@@ -32,7 +33,6 @@ from symphony_doctor.api import (
     Seen,
     SettingChange,
     Severity,
-    State,
     Subject,
     SymphonyConfig,
     cannot_start,
@@ -82,7 +82,14 @@ _ENCODING_ERROR = re.compile(r"(?P<path>.+?):1:1: .*?(?:(?P<wide>UTF-(?:16|32))$
 """How the parsers report a file that is not plain UTF-8."""
 
 _STATES_OF_FAILED_READ = frozenset(
-    {State.NOT_ASKED, State.DENIED, State.TIMED_OUT, State.UNREACHABLE, State.INTERRUPTED, State.CONTRADICTORY}
+    {
+        EvidenceState.NOT_ASKED,
+        EvidenceState.DENIED,
+        EvidenceState.TIMED_OUT,
+        EvidenceState.UNREACHABLE,
+        EvidenceState.INTERRUPTED,
+        EvidenceState.CONTRADICTORY,
+    }
 )
 _WIZARD = "Symphony shows the setup wizard when it starts without them"
 _NO_WIZARD = "Do not run the wizard there, because it would create a second identity."

@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterable
 from itertools import takewhile
 
-from symphony_doctor.api import Cluster, Difference, Finding, Remedy, Seen, Setting
+from symphony_doctor.api import Cluster, Finding, Remedy, Seen, Setting, SettingDifference
 from symphony_doctor.internal_api import by_key, node_of
 
 from ..common.wording import Settings
@@ -24,8 +24,8 @@ _HOST_SPECIFIC_KEY = re.compile(
 """Settings that need files on each host, or decide where a node finds its data."""
 
 
-def with_directions(
-    cluster: Cluster, file: str, finding: Finding, difference: Difference, settings: Settings
+def with_choice_of_value(
+    cluster: Cluster, file: str, finding: Finding, difference: SettingDifference, settings: Settings
 ) -> Finding:
     """Let the operator choose between reverting a differing value and copying it to the other nodes.
 
@@ -50,7 +50,7 @@ def with_directions(
 def _copy_remedies(
     cluster: Cluster,
     file: str,
-    difference: Difference,
+    difference: SettingDifference,
     settings: Settings,
     changed_nodes: Iterable[str],
     usual_node: str,
@@ -101,7 +101,7 @@ def _is_seed_or_jwt(cluster: Cluster, name: str, setting: Setting) -> bool:
 
 
 def _key_to_spread(
-    file: str, difference: Difference, changed_settings: tuple[Setting, ...], usual_settings: tuple[Setting, ...]
+    file: str, difference: SettingDifference, changed_settings: tuple[Setting, ...], usual_settings: tuple[Setting, ...]
 ) -> str:
     """Return the dotted name of the key, list or block that the other nodes need to adopt a changed value.
 

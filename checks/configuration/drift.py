@@ -8,7 +8,6 @@ from msgspec.structs import replace
 from symphony_doctor.api import (
     Cluster,
     DamagedFiles,
-    Difference,
     EvidenceEntry,
     Finding,
     Gap,
@@ -20,6 +19,7 @@ from symphony_doctor.api import (
     Seen,
     Setting,
     SettingChange,
+    SettingDifference,
     Severity,
     Subject,
     check,
@@ -32,8 +32,8 @@ from ..common.terminating import require_staying, terminating
 from ..common.unread import if_outvoted
 from ..common.wording import Settings, comparable_secrets, listing
 from ..remedies.commands import edit
-from .deliberate import first_lacking, is_key, with_directions, without_list_index
-from .false_majority import is_misspelt, with_true_model
+from .deliberate import first_lacking, is_key, with_choice_of_value, without_list_index
+from .false_majority import is_misspelt, with_trustworthy_model
 
 
 @check(
@@ -180,7 +180,7 @@ def nats_config_drift(cluster: Cluster) -> Iterator[Finding | Gap]:
         yield from _running_drift(cluster, compared_paths)
 
 
-def _only_spells_out_default(difference: Difference) -> bool:
+def _only_spells_out_default(difference: SettingDifference) -> bool:
     """Tell whether every file that has the key sets it to the server's default, so that all nodes behave alike."""
     written_values = {shown for shown, where in difference.values.values() if where}
     return written_values == {_DEFAULTS.get(difference.path)}
@@ -228,7 +228,7 @@ def _is_exempt_from_comparison(path: tuple[str, ...]) -> bool:
 
 
 def _file_difference_finding(
-    cluster: Cluster, file: str, by_majority: Difference, file_paths: Mapping[str, str], settings: Settings
+    cluster: Cluster, file: str, by_majority: SettingDifference, file_paths: Mapping[str, str], settings: Settings
 ) -> Finding:
     """Return the finding for a setting that differs between the nodes' files, with a remedy that is safe.
 
@@ -237,7 +237,7 @@ def _file_difference_finding(
     """
     # The model is the node to copy from. A minority becomes the model if it has the stronger TLS, the only value that
     # later edits have not removed, or the only valid seed or JWT.
-    difference = with_true_model(cluster, file, by_majority)
+    difference = with_trustworthy_model(cluster, file, by_majority)
     if unread_nodes := _nodes_with_key_of_unknown_identity(cluster, difference, settings):
         remedy = Remedy(
             f"Let the doctor read nats.config of {listing(unread_nodes)}",
@@ -261,10 +261,12 @@ def _file_difference_finding(
         remedy = Remedy(f"Find out why only {listing(difference.odd)} has {difference.key}, and do not remove it", ())
     finding = _difference_finding(cluster, file, difference, file_paths, remedy)
     # if the value may have been changed on purpose, the operator can also copy it to the other nodes
-    return with_directions(cluster, file, finding, difference, settings)
+    return with_choice_of_value(cluster, file, finding, difference, settings)
 
 
-def _nodes_with_key_of_unknown_identity(cluster: Cluster, difference: Difference, settings: Settings) -> list[str]:
+def _nodes_with_key_of_unknown_identity(
+    cluster: Cluster, difference: SettingDifference, settings: Settings
+) -> list[str]:
     """Return the nodes that differ from the others in a seed or another key, and whose nats.config was not read.
 
     Without nats.config, the identity of a node is unknown. Its key may belong to a separate identity, and an operator
@@ -279,7 +281,7 @@ def _nodes_with_key_of_unknown_identity(cluster: Cluster, difference: Difference
     return names
 
 
-def _differs_in_key(cluster: Cluster, node_name: str, difference: Difference, settings: Settings) -> bool:
+def _differs_in_key(cluster: Cluster, node_name: str, difference: SettingDifference, settings: Settings) -> bool:
     """Tell whether the value that a node has for the differing setting is a seed or another cryptographic key."""
     differing_settings = (setting for setting in settings.get(node_name, ()) if setting.path == difference.path)
     return any(is_key(cluster, node_name, setting) for setting in differing_settings)
@@ -300,7 +302,7 @@ def _removes_key(cluster: Cluster, remedy: Remedy, settings: Settings) -> bool:
 
 
 def _difference_finding(
-    cluster: Cluster, file: str, difference: Difference, file_paths: Mapping[str, str], remedy: Remedy
+    cluster: Cluster, file: str, difference: SettingDifference, file_paths: Mapping[str, str], remedy: Remedy
 ) -> Finding:
     """Return the finding for a differing setting, with the value of every node as evidence.
 
@@ -328,7 +330,7 @@ def _difference_finding(
     )
 
 
-def _align_remedy(file: str, difference: Difference, settings: Settings) -> Remedy:
+def _align_remedy(file: str, difference: SettingDifference, settings: Settings) -> Remedy:
     """Return the edit that makes a setting the same on all nodes.
 
     Usually, the deviating nodes get the value of the model node. The key of the store and the allowed origins are
@@ -351,7 +353,7 @@ def _align_remedy(file: str, difference: Difference, settings: Settings) -> Reme
     return _follow_model_remedy(file, difference, difference.model, settings)
 
 
-def _add_store_key_remedy(file: str, difference: Difference) -> Remedy:
+def _add_store_key_remedy(file: str, difference: SettingDifference) -> Remedy:
     """Return the edit that copies jetstream.key to the nodes that have none, even if these are the majority.
 
     A server cannot read an encrypted store without its key, but encrypts a plain store when it gets a key.
@@ -364,7 +366,7 @@ def _add_store_key_remedy(file: str, difference: Difference) -> Remedy:
     return edit(file, plain_nodes, change, setting=SettingChange(key, "copy", source), is_choice=False)
 
 
-def _follow_model_remedy(file: str, difference: Difference, model: str, settings: Settings) -> Remedy:
+def _follow_model_remedy(file: str, difference: SettingDifference, model: str, settings: Settings) -> Remedy:
     """Return the edit that copies a setting from the node ``model``, or removes it if that node does not have it.
 
     A list, and a block that one side lacks, is copied or removed as a whole. A part of a block can be worse than none:

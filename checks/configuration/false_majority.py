@@ -6,8 +6,8 @@ from collections.abc import Iterable
 from difflib import get_close_matches
 
 from msgspec.structs import replace
-from symphony_doctor.api import Cluster, Difference, Seen, cannot_start
-from symphony_doctor.internal_api import node_of, tls_protections, valid_key_paths, written_by_own_clock
+from symphony_doctor.api import Cluster, Seen, SettingDifference, cannot_start
+from symphony_doctor.internal_api import node_of, tls_protections, valid_key_paths, written_by_doctor_clock
 
 from ..common.wording import Settings
 from .deliberate import EMPTY, first_lacking
@@ -17,12 +17,12 @@ _MIN_SIMILARITY = 0.75
 
 def are_all_newer(cluster: Cluster, file: str, nodes: Iterable[str], than: str) -> bool:
     """Tell whether the file of each of some nodes was written after that of another node."""
-    reference = written_by_own_clock(node_of(cluster, than), file)
-    times = [written_by_own_clock(node_of(cluster, name), file) for name in nodes]
+    reference = written_by_doctor_clock(node_of(cluster, than), file)
+    times = [written_by_doctor_clock(node_of(cluster, name), file) for name in nodes]
     return reference is not None and all(written is not None and written > reference for written in times)
 
 
-def is_misspelt(difference: Difference, settings: Settings) -> bool:
+def is_misspelt(difference: SettingDifference, settings: Settings) -> bool:
     """Tell whether the differing key looks like a typing error.
 
     It does if the other nodes do not have that key, and each deviating node lacks a key with a similar name that all
@@ -59,7 +59,7 @@ def _common_siblings(path: tuple[str, ...], nodes: Iterable[str], settings: Sett
     return {other for other in common_paths if other[:-1] == path[:-1]}
 
 
-def with_true_model(cluster: Cluster, file: str, difference: Difference) -> Difference:
+def with_trustworthy_model(cluster: Cluster, file: str, difference: SettingDifference) -> SettingDifference:
     """Correct the model of a difference, which is the node to copy from, if the majority's value must not be copied.
 
     A minority wins if it has the stronger TLS, the only value that later edits have not removed, or a valid seed or
@@ -83,7 +83,7 @@ def with_true_model(cluster: Cluster, file: str, difference: Difference) -> Diff
     return difference
 
 
-def _minority_with_stronger_tls(cluster: Cluster, file: str, difference: Difference) -> list[str]:
+def _minority_with_stronger_tls(cluster: Cluster, file: str, difference: SettingDifference) -> list[str]:
     """Return the nodes whose value gives stronger TLS than the majority's. A majority must not weaken TLS."""
     if file != "nats.config":
         return []
@@ -91,7 +91,7 @@ def _minority_with_stronger_tls(cluster: Cluster, file: str, difference: Differe
     return [] if difference.model in protected_nodes else protected_nodes
 
 
-def _last_node_with_value(cluster: Cluster, file: str, difference: Difference) -> list[str]:
+def _last_node_with_value(cluster: Cluster, file: str, difference: SettingDifference) -> list[str]:
     """Return the only node that still has a setting, as a list of one, if the setting was removed from the others.
 
     It counts as removed if the files of all other nodes were edited later than the file of that node.
@@ -103,7 +103,7 @@ def _last_node_with_value(cluster: Cluster, file: str, difference: Difference) -
     return nodes_with_value if are_all_newer(cluster, file, other_nodes, than=nodes_with_value[0]) else []
 
 
-def _minority_with_valid_key(cluster: Cluster, file: str, difference: Difference) -> list[str]:
+def _minority_with_valid_key(cluster: Cluster, file: str, difference: SettingDifference) -> list[str]:
     """Return the nodes with a valid seed or JWT in symphony.config, if the majority has a garbled one."""
     if file != "symphony.config":
         return []
@@ -112,12 +112,12 @@ def _minority_with_valid_key(cluster: Cluster, file: str, difference: Difference
     return valid_nodes if is_majority_garbled else []
 
 
-def _nodes_with_value(difference: Difference) -> list[str]:
+def _nodes_with_value(difference: SettingDifference) -> list[str]:
     """Return the nodes whose file contains the setting with a value that is not empty."""
     return [name for name, (shown, where) in difference.values.items() if where and shown.strip() not in EMPTY]
 
 
-def _with_right_nodes(difference: Difference, right_nodes: list[str]) -> Difference:
+def _with_right_nodes(difference: SettingDifference, right_nodes: list[str]) -> SettingDifference:
     """Return the difference with the first of ``right_nodes`` as its model, and all nodes outside them as deviating."""
     model = right_nodes[0]
     right_value, _ = difference.values[model]
@@ -125,14 +125,14 @@ def _with_right_nodes(difference: Difference, right_nodes: list[str]) -> Differe
     return replace(difference, usual=right_value, model=model, odd=wrong_nodes)
 
 
-def _nodes_protected_by_setting(cluster: Cluster, difference: Difference) -> list[str]:
+def _nodes_protected_by_setting(cluster: Cluster, difference: SettingDifference) -> list[str]:
     """Return the nodes whose TLS depends on the setting that differs."""
     nodes = [node_of(cluster, name) for name in sorted(difference.values)]
     working = [node for node in nodes if node.is_up or not cannot_start(node)]
     return [node.name for node in working if difference.key in tls_protections(node.nats_config.get())]
 
 
-def _nodes_with_valid_key(cluster: Cluster, difference: Difference) -> list[str]:
+def _nodes_with_valid_key(cluster: Cluster, difference: SettingDifference) -> list[str]:
     """Return the nodes whose symphony.config has a valid seed or JWT in the setting that differs."""
     configs = {name: node_of(cluster, name).symphony_config for name in sorted(difference.values)}
     return [

@@ -25,8 +25,8 @@ from symphony_doctor.api import (
     Severity,
     Subject,
     check,
+    format_size,
     groups,
-    size_words,
 )
 from symphony_doctor.internal_api import (
     by_key,
@@ -195,11 +195,11 @@ def _check_disk_sizes(cluster: Cluster, file_limits: _FileLimits) -> Iterator[Fi
         limit_bytes = limit.value or 0
         if 0 < disk.size < limit_bytes:
             small_disks[node.name] = disk.size
-            expected = f"max_file below {size_words(disk.size)}"
-            evidence.append(EvidenceEntry(node.name, limit.where, expected, size_words(limit_bytes)))
+            expected = f"max_file below {format_size(disk.size)}"
+            evidence.append(EvidenceEntry(node.name, limit.where, expected, format_size(limit_bytes)))
     if not small_disks:
         return
-    change = f"set max_file in the jetstream block below {size_words(min(small_disks.values()))}"
+    change = f"set max_file in the jetstream block below {format_size(min(small_disks.values()))}"
     yield node_finding(
         title=f"jetstream.max_file on {listing(small_disks)} is larger than the disk",
         detail="If the disk is full before the limit is reached, the server turns JetStream off.",
@@ -221,7 +221,7 @@ def _higher_limit_finding(cluster: Cluster, limit: str, lower_nodes: tuple[str, 
 
 
 def _size_text(size: int | None) -> str:
-    return "(not set)" if size is None else size_words(size)
+    return "(not set)" if size is None else format_size(size)
 
 
 def _limit_evidence(limit: str, sizes: _Sizes, expected: str) -> tuple[EvidenceEntry, ...]:
@@ -286,7 +286,7 @@ def _describe_computed_values(key: str, nodes: list[Node]) -> list[str]:
     descriptions = []
     for node in nodes:
         setting = effective.effective_settings(node)[key]
-        if setting.origin is effective.Origin.COMPUTED:
+        if setting.origin is effective.SettingOrigin.COMPUTED:
             running_value, _ = setting.shown
             descriptions.append(f"{running_value} on {node.name}")
     return descriptions
@@ -457,16 +457,16 @@ def _too_small_finding(
     size_kind = "stored" if is_stored else "reserved"
     problem = f"lower than the {size_kind} size" if usage.allowed else "0, so the node cannot store data"
     detail = _stored_size_detail(usage) if is_stored else _reserved_size_detail(jetstream.get(), limit, usage)
-    expected = f"{limit} above {size_words(needed)}"
+    expected = f"{limit} above {format_size(needed)}"
     finding = node_finding(
         title=f"{key} on {node} is {problem}",
         detail=detail,
         subject=Subject("setting", f"nats.config/{key} of {node}"),
         evidence=(
-            EvidenceEntry(node, jetstream.where, expected, f"{limit} {size_words(usage.allowed)}"),
+            EvidenceEntry(node, jetstream.where, expected, f"{limit} {format_size(usage.allowed)}"),
             *_limit_evidence(limit, {node: size_in_file}, expected),
         ),
-        remedies=raise_limit(cluster, node, limit, needed, f"above {size_words(needed)}"),
+        remedies=raise_limit(cluster, node, limit, needed, f"above {format_size(needed)}"),
         # None keeps the severity of the check, which is a warning
         severity=Severity.ERROR if is_stored or blocks_streams else None,
         from_settings=(key,),
@@ -480,14 +480,14 @@ def _stored_size_detail(usage: _Usage) -> str:
     consequence = "will refuse new data, and its replicas will fall behind."
     if not usage.stored:
         return f"The node {consequence}"
-    sizes = f"The node stores {size_words(usage.stored)}, but the limit is {size_words(usage.allowed)}."
+    sizes = f"The node stores {format_size(usage.stored)}, but the limit is {format_size(usage.allowed)}."
     return f"{sizes} It {consequence}"
 
 
 def _reserved_size_detail(jetstream: JetStream, limit: str, usage: _Usage) -> str:
     """Describe what a limit below the reserved size means for the node, and name the largest reservations."""
     detail = (
-        f"Streams reserve {size_words(usage.reserved)}, but the limit is {size_words(usage.allowed)}. "
+        f"Streams reserve {format_size(usage.reserved)}, but the limit is {format_size(usage.allowed)}. "
         "The node will refuse new streams with a reservation."
     )
     largest = largest_reservations(jetstream, is_file=limit == "max_file")

@@ -102,7 +102,7 @@ def _is_invisible_override(node: Node, setting: effective.EffectiveSetting) -> b
 
     The origin ``START`` proves that: the server has started with this very file, and still has another value.
     """
-    comes_from_start_command = setting.origin is effective.Origin.START
+    comes_from_start_command = setting.origin is effective.SettingOrigin.START
     is_server_or_cluster_name = setting.key in _NAMES
     if is_server_or_cluster_name:
         return comes_from_start_command
@@ -112,7 +112,7 @@ def _is_invisible_override(node: Node, setting: effective.EffectiveSetting) -> b
         return False
     # a copy of the node's directory can be outdated, so an unexplained difference counts only in the original
     is_original_directory = node.has_process or isinstance(node.pod, Seen)
-    return comes_from_start_command or (setting.origin is effective.Origin.UNKNOWN and is_original_directory)
+    return comes_from_start_command or (setting.origin is effective.SettingOrigin.UNKNOWN and is_original_directory)
 
 
 def _settings_of_peers(cluster: Cluster, node: Node, key: str) -> dict[str, effective.EffectiveSetting]:
@@ -160,7 +160,7 @@ def _override_finding(cluster: Cluster, node: Node, setting: effective.Effective
     running, written = setting.shown
     texts = _describe_override(node, setting)
     peer_settings = _settings_of_peers(cluster, node, setting.key).values()
-    is_unusual = any(other.origin is effective.Origin.FILE for other in peer_settings)
+    is_unusual = any(other.origin is effective.SettingOrigin.FILE for other in peer_settings)
     where = setting.written.where if setting.written else node.nats_config.where
     finding = node_finding(
         title=texts.title,
@@ -190,7 +190,7 @@ def _describe_override(node: Node, setting: effective.EffectiveSetting) -> _Over
         title = f"{node.name} runs with {setting.key} {running} from its command line"
         detail = f"The option {argument} replaces the setting of nats.config, which has {written}. {_NO_RESTART}"
         task = f"Remove {argument} from the command that starts {node.name}"
-    elif setting.origin is effective.Origin.START:
+    elif setting.origin is effective.SettingOrigin.START:
         title = f"{node.name} runs with {setting.key} {running}, but its nats.config has {written}"
         detail = f"The server has loaded this file, so the value comes from {setting.origin.value}. {_NO_RESTART}"
         task = f"Remove what sets {setting.key} from the command that starts {node.name}"

@@ -27,11 +27,11 @@ from symphony_doctor.internal_api import (
     plain_issuer,
     started_at,
     written_at,
-    written_by_own_clock,
+    written_by_doctor_clock,
 )
 
 from ..common.terminating import terminating
-from ..common.wording import listing, time_words
+from ..common.wording import listing, time_text
 from ..remedies.commands import restart, restart_commands
 
 _FILE = "symphony.config"
@@ -101,7 +101,7 @@ def _was_only_rewritten(cluster: Cluster, node: Node) -> bool:
     # the hosts' clocks can differ, so `started` and `written` are both converted to the doctor's clock
     started = (started_at(node) or 0.0) - clock_offset(node)
     for other in cluster.nodes:
-        written = written_by_own_clock(other, _FILE)
+        written = written_by_doctor_clock(other, _FILE)
         predates_start = written is not None and written <= started
         if predates_start and _shared_settings(other.symphony_config.get()) == _shared_settings(config):
             return True
@@ -114,7 +114,7 @@ def _shared_settings(config: SymphonyConfig) -> dict[tuple[str, ...], str]:
 
 
 def _time_evidence(node: Node) -> EvidenceEntry:
-    written, started = (time_words(moment or 0.0) for moment in (written_at(node, _FILE), started_at(node)))
+    written, started = (time_text(moment or 0.0) for moment in (written_at(node, _FILE), started_at(node)))
     return EvidenceEntry(node.name, node.symphony_config.where, f"before the start at {started}", f"written {written}")
 
 

@@ -33,7 +33,7 @@ from symphony_doctor.internal_api import DataIdentity, doctor_command, items_of,
 
 from ..common.causes import REPLACED_IDENTITY, anywhere, on_same_node
 from ..common.unread import find_out, if_outvoted, unread
-from ..common.wording import differing, listing, related_nodes, short_key, side_by_side, token_words, usual, verb
+from ..common.wording import differing, listing, related_nodes, short_key, side_by_side, token_text, usual, verb
 from ..remedies.identities import (
     group_to_keep,
     join_arguments,
@@ -109,7 +109,7 @@ def _suspect_nodes(node_groups: list[tuple[str, ...]], nodes_to_change: tuple[st
 
 def _describe_operator(operator: OperatorIdentity) -> str:
     if operator.tokens:
-        return ", ".join(map(token_words, operator.tokens))
+        return ", ".join(map(token_text, operator.tokens))
     return ", ".join(map(short_key, operator.keys))
 
 

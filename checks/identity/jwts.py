@@ -10,6 +10,7 @@ from symphony_doctor.api import (
     Cluster,
     DamagedFiles,
     EvidenceEntry,
+    EvidenceState,
     Finding,
     Flaw,
     Gap,
@@ -27,7 +28,6 @@ from symphony_doctor.api import (
     Risk,
     Seen,
     Severity,
-    State,
     Subject,
     Token,
     check,
@@ -37,7 +37,7 @@ from symphony_doctor.internal_api import cluster_finding, items_of, node_finding
 
 from ..common.causes import on_same_node
 from ..common.trust import BAD_SIGNATURE, DAY, account_flaw, operator_flaw, validity
-from ..common.wording import listing, short_key, token_words
+from ..common.wording import listing, short_key, token_text
 from ..remedies.commands import WAIT_UP, edit, option, push_commands, restart, restart_commands
 
 
@@ -113,7 +113,7 @@ def _unread_jwts(config: NatsConfig) -> Iterator[Missing]:
         yield lacking
     for located in config.operators:
         if _was_not_read(located.value):
-            yield Missing(State.UNREADABLE, located.value.detail, located.where)
+            yield Missing(EvidenceState.UNREADABLE, located.value.detail, located.where)
 
 
 def _was_not_read(token: Token | Flaw) -> TypeGuard[Flaw]:
@@ -205,7 +205,7 @@ def jwt_expiry(cluster: Cluster, *, soon_days: int = 30) -> Iterator[Finding | G
             remedy = _renew_operator(cluster, token, nodes)
         expected = f"valid for at least {soon_days} days"
         yield node_finding(
-            title=f"The JWT of {token.kind} {token_words(token)} {state}",
+            title=f"The JWT of {token.kind} {token_text(token)} {state}",
             detail=detail,
             subject=subject,
             evidence=(EvidenceEntry(node, places[key][node], expected, state) for node in nodes),
@@ -326,7 +326,7 @@ def _why_refused(cluster: Cluster, user: Token, all_accounts: set[str] | None) -
         return None  # its account is unknown
     account = cluster.account(user.account)
     if account is not None and account.token.has_revoked(user):
-        return f"is revoked by account {token_words(account.token)}"
+        return f"is revoked by account {token_text(account.token)}"
     if all_accounts is not None and user.account not in all_accounts:
         return f"belongs to account {short_key(user.account)}, which this cluster does not have"
     return None

@@ -20,7 +20,7 @@ from symphony_doctor.internal_api import node_finding, require
 
 from ..common.causes import DIVIDED, on_same_node
 from ..common.unread import if_outvoted
-from ..common.wording import differing, listing, model_of, short_key, side_by_side, token_words, usual
+from ..common.wording import differing, listing, node_to_copy_from, short_key, side_by_side, token_text, usual
 from ..remedies.commands import copy_key
 
 
@@ -55,7 +55,7 @@ def preload_mismatch(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     # the nodes outside the largest group are to copy from its first node; in a tie, all differ and there is no source
     differing_nodes = differing(node_groups)
-    source_node = model_of(node_groups)
+    source_node = node_to_copy_from(node_groups)
     change = f"copy resolver_preload from {source_node or 'the node with the newest JWTs'}"
     copy_preload = copy_key(differing_nodes, change, key="resolver_preload", model=source_node)
     descriptions = {node: _describe_preload(seen.value) for node, seen in preloads.items()}
@@ -83,7 +83,7 @@ def _describe_preload(entries: tuple[Preloaded, ...]) -> str:
     descriptions = []
     for entry in sorted(entries, key=lambda entry: entry.account):
         if isinstance(entry.token, Token):
-            descriptions.append(f"{token_words(entry.token)}, digest {entry.token.digest[:8]}")
+            descriptions.append(f"{token_text(entry.token)}, digest {entry.token.digest[:8]}")
         else:
             descriptions.append(f"{short_key(entry.account)} ({entry.token.reason})")
     return "; ".join(descriptions) or "no accounts"

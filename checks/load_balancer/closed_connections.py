@@ -30,7 +30,7 @@ from symphony_doctor.internal_api import items_of, node_finding, one_sample, tim
 
 from ..common.causes import anywhere, on_same_node
 from ..common.client_addresses import ClientAddress, client_addresses, is_health_check
-from ..common.cuts import Cut, Limit, find_cut
+from ..common.cuts import ConnectionCut, ConnectionLimit, find_cut
 from ..common.route_targets import all_configured_routes, are_connected, connections_of, host_of
 from ..common.wording import listing
 from ..remedies.commands import edit, report
@@ -76,7 +76,7 @@ def lb_connections_cut(
     yield from gaps
     ping_interval = max(map(_ping_interval, servers.values()), default=0.0)
     # a cloud load balancer has several addresses, so equal limits are one finding
-    cuts_by_limit: dict[tuple[Limit, int, bool], list[tuple[ClientAddress, Cut]]] = {}
+    cuts_by_limit: dict[tuple[ConnectionLimit, int, bool], list[tuple[ClientAddress, ConnectionCut]]] = {}
     for origin in origins:
         # a cut is a series of connections that one limit, such as an idle timeout, has ended after the same time
         cut = find_cut(origin.nodes, ping_interval, least_connections)
@@ -93,7 +93,11 @@ def _ping_interval(server: Server) -> float:
 
 
 def _cut_finding(
-    cluster: Cluster, limit: Limit, seconds: int, cuts: list[tuple[ClientAddress, Cut]], ping_interval: float
+    cluster: Cluster,
+    limit: ConnectionLimit,
+    seconds: int,
+    cuts: list[tuple[ClientAddress, ConnectionCut]],
+    ping_interval: float,
 ) -> Finding:
     """Return the finding for connections from some addresses that one limit ends after about ``seconds``.
 
@@ -107,12 +111,12 @@ def _cut_finding(
     # this address only serves to phrase the subject of the title, for all hosts together
     connections = ClientAddress(hosts, first_origin.is_websocket, {}).name
     pings = f"The nodes send a ping only every {ping_interval:g} s"
-    if limit is Limit.IDLE:
+    if limit is ConnectionLimit.IDLE:
         title = f"{connections} are closed after {seconds} s of idle time"
         cause = f"A load balancer or proxy has an idle timeout. {pings}"
         change = f"Raise the idle timeout of the load balancer at {hosts} to at least {3 * ping_interval:g} s"
         alternatives = [_ping_more_often(cluster, max(1, seconds // 3))]
-    elif limit is Limit.LIFETIME:
+    elif limit is ConnectionLimit.LIFETIME:
         title = f"{connections} are closed after a lifetime of {seconds} s"
         cause = "A load balancer or proxy limits the lifetime of connections, so pings do not help"
         change = f"Raise the maximum connection duration or request timeout of the load balancer at {hosts} to 24 hours"

@@ -11,6 +11,7 @@ from symphony_doctor.api import (
     Cluster,
     Edit,
     Evidence,
+    EvidenceState,
     Forwarding,
     Gap,
     Listeners,
@@ -25,7 +26,6 @@ from symphony_doctor.api import (
     Seen,
     Service,
     SettingChange,
-    State,
     is_address,
     known,
 )
@@ -72,7 +72,7 @@ def pools_of(cluster: Cluster, service: Service) -> tuple[list[PoolInFile], list
     gaps += unknown_ports
     if not pools and not gaps:
         why = f"none of the given load balancers forwards to a {service.value} port"
-        gaps.append(Gap(None, Missing(State.ABSENT, why)))
+        gaps.append(Gap(None, Missing(EvidenceState.ABSENT, why)))
     return pools, gaps
 
 

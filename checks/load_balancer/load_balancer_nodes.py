@@ -10,6 +10,7 @@ from msgspec import Struct
 from symphony_doctor.api import (
     Cluster,
     EvidenceEntry,
+    EvidenceState,
     Finding,
     Gap,
     Iterator,
@@ -19,7 +20,6 @@ from symphony_doctor.api import (
     RequestEffect,
     Service,
     Severity,
-    State,
     Subject,
     check,
     known,
@@ -74,8 +74,10 @@ def lb_node_missing(cluster: Cluster) -> Iterator[Finding | Gap]:
             if coverage.is_fault:
                 yield _coverage_finding(cluster, service, pool_group, coverage)
     # each service that no load balancer forwards to has one ABSENT gap. Report these only if all services have one
-    is_nothing_forwarded = sum(gap.missing.state is State.ABSENT for gap in gaps) == len(Service)
-    yield from dict.fromkeys(gap for gap in gaps if gap.missing.state is not State.ABSENT or is_nothing_forwarded)
+    is_nothing_forwarded = sum(gap.missing.state is EvidenceState.ABSENT for gap in gaps) == len(Service)
+    yield from dict.fromkeys(
+        gap for gap in gaps if gap.missing.state is not EvidenceState.ABSENT or is_nothing_forwarded
+    )
 
 
 def _groups_to_judge(pools: list[PoolInFile]) -> list[list[PoolInFile]]:
@@ -168,12 +170,12 @@ def _servers_of(pools: list[PoolInFile]) -> Iterator[PoolServer]:
 def _gaps_of_pools(pools: list[PoolInFile], servers: list[PoolServer]) -> tuple[Gap, ...]:
     """Return a gap for each pool whose file may not list all servers, and for each server with an unknown port."""
     open_pools = [
-        Missing(State.UNREADABLE, f"{placed.pool.title}: {placed.pool.open_ended}", placed.pool.where)
+        Missing(EvidenceState.UNREADABLE, f"{placed.pool.title}: {placed.pool.open_ended}", placed.pool.where)
         for placed in pools
         if placed.pool.open_ended
     ]
     unclear_servers = [
-        Missing(State.UNREADABLE, f"{server.where}: cannot determine the node behind {server.address}")
+        Missing(EvidenceState.UNREADABLE, f"{server.where}: cannot determine the node behind {server.address}")
         for server in servers
         if server.port is None
     ]

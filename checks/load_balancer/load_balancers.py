@@ -5,20 +5,20 @@ from __future__ import annotations
 from symphony_doctor.api import (
     Cluster,
     EvidenceEntry,
+    EvidenceState,
     Finding,
     Forwarding,
     Gap,
+    HandshakeBlocker,
     Iterator,
     Kind,
     Layer,
     Missing,
-    Obstacle,
     RequestEffect,
     Seen,
     Service,
     SettingChange,
     Severity,
-    State,
     Subject,
     check,
 )
@@ -27,7 +27,7 @@ from symphony_doctor.internal_api import cluster_finding, node_finding
 from ..common.wording import listing, verb
 from ..remedies.commands import edit
 from .common import LABELS, SOURCE, PoolInFile, addresses, change, pools_of
-from .wrappers import ended_tls, may_begin_with_tls, unexpected
+from .wrappers import may_begin_with_tls, tls_termination_finding, unexpected_wrappers
 
 _AFFINITY = {
     "nginx": "ip_hash",
@@ -92,7 +92,7 @@ def _check_affinity(placed: PoolInFile) -> Iterator[Finding | Gap]:
     elif has_several_servers:
         yield _no_affinity(placed, pool.affinity)
     else:
-        yield Gap(None, Missing(State.UNREADABLE, why_more_servers_possible))
+        yield Gap(None, Missing(EvidenceState.UNREADABLE, why_more_servers_possible))
 
 
 def _count_active_servers(placed: PoolInFile) -> int:
@@ -154,11 +154,11 @@ def lb_websocket_upgrade(cluster: Cluster) -> Iterator[Finding | Gap]:
     for placed in pools:
         if not placed.pool.used_by:
             why = f"no server in {placed.path} forwards to {placed.pool.title}"
-            yield Gap(None, Missing(State.ABSENT, why, placed.pool.where))
+            yield Gap(None, Missing(EvidenceState.ABSENT, why, placed.pool.where))
         yield from _check_handshake_forwarding(placed)
         for forwarding in placed.pool.used_by:
             # TLS or a PROXY header toward nodes that do not expect it
-            yield from unexpected(cluster, Service.WEBSOCKET, placed, forwarding)
+            yield from unexpected_wrappers(cluster, Service.WEBSOCKET, placed, forwarding)
     if any(_over_http(placed) for placed in pools):
         yield from _same_origin(cluster)
 
@@ -206,7 +206,7 @@ def _over_http(placed: PoolInFile) -> list[Forwarding]:
     return [forwarding for forwarding in placed.pool.used_by if forwarding.layer is Layer.HTTP]
 
 
-def _no_upgrade(placed: PoolInFile, forwarding: Forwarding, faults: tuple[Obstacle, ...]) -> Finding:
+def _no_upgrade(placed: PoolInFile, forwarding: Forwarding, faults: tuple[HandshakeBlocker, ...]) -> Finding:
     """Return the finding for a place in a load balancer that breaks WebSocket handshakes.
 
     Each of ``faults`` is a wrong or missing line: about a header, or about the version of HTTP. In HAProxy the
@@ -271,10 +271,10 @@ def _check_tcp_forwarding(cluster: Cluster, placed: PoolInFile) -> Iterator[Find
     It either terminates the clients' TLS, or it sends TLS or a PROXY header to nodes that do not expect it.
     """
     for forwarding in placed.pool.used_by:
-        if finding := ended_tls(cluster, placed, forwarding):
+        if finding := tls_termination_finding(cluster, placed, forwarding):
             yield finding
         else:
-            yield from unexpected(cluster, Service.NATS, placed, forwarding)
+            yield from unexpected_wrappers(cluster, Service.NATS, placed, forwarding)
 
 
 def _forwards_as_http(placed: PoolInFile, over_http: list[Forwarding]) -> Finding:

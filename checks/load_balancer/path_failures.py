@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from msgspec import Struct
-from symphony_doctor.api import ClientPath, Missing, PathSource, Protocol, Reason, Stage, State
+from symphony_doctor.api import ClientPath, EvidenceState, Missing, PathSource, Protocol, Reason, Stage
 
 _GATEWAY_STATUSES = frozenset({502, 503, 504})
 _ACCESS_CONTROL_STATUSES = frozenset({400, 401, 403, 405, 407, 429})
@@ -15,7 +15,7 @@ PORTS = {Protocol.HTTP: "UI", Protocol.WEBSOCKET: "WebSocket", Protocol.NATS: "c
 """The port of the nodes that each protocol must lead to."""
 
 
-class Failure(Struct, frozen=True):
+class PathFailure(Struct, frozen=True):
     """A fault of a load balancer: its ``symptom`` after the address, and the ``change`` as an imperative clause.
 
     With ``is_unforwarded``, it accepts the connection and gets no response from a node. With ``is_partial``,
@@ -28,26 +28,26 @@ class Failure(Struct, frozen=True):
     is_partial: bool = False
 
 
-def failure_of(path: ClientPath) -> Failure | Missing | None:
+def failure_of(path: ClientPath) -> PathFailure | Missing | None:
     """Return the fault of the load balancer that a connection to a public address shows.
 
     Return ``None`` if the address works, and ``Missing`` if the failure proves nothing about the load balancer.
 
-    A ``Failure`` has the symptom and the change that repairs it.
+    A ``PathFailure`` has the symptom and the change that repairs it.
     """
     forward_to_nodes = f"forward this address to the {PORTS[path.protocol]} ports of the nodes"
     if path.is_foreign and path.greeting is not None:
         name = f"{path.greeting.server_name} of cluster {path.greeting.cluster or '(none)'}"
-        return Failure(f"leads to another cluster: {name}", forward_to_nodes)
+        return PathFailure(f"leads to another cluster: {name}", forward_to_nodes)
     failure = path.failure
     if failure is None:
         return _tls_termination(path, forward_to_nodes)
-    if path.is_unreachable or failure.state is State.NOT_ASKED:
+    if path.is_unreachable or failure.state is EvidenceState.NOT_ASKED:
         return _without_connection(path, failure)
     return _after_connecting(path, failure, forward_to_nodes)
 
 
-def _tls_termination(path: ClientPath, forward_to_nodes: str) -> Failure | None:
+def _tls_termination(path: ClientPath, forward_to_nodes: str) -> PathFailure | None:
     """Return a failure if the doctor's connection worked, but only because the load balancer ends TLS itself.
 
     The sign is a NATS greeting that came only after a TLS handshake, and lacks tls_required. A server that demands
@@ -56,25 +56,25 @@ def _tls_termination(path: ClientPath, forward_to_nodes: str) -> Failure | None:
     is_tls_of_proxy = path.greeting is not None and path.greeting.tls_first and not path.greeting.tls_required
     if not is_tls_of_proxy:
         return None
-    return Failure(
+    return PathFailure(
         "ends TLS itself, so ordinary NATS clients get no greeting",
         f"{forward_to_nodes} as plain TCP, and configure TLS in nats.config",
         is_partial=path.offers_tls,
     )
 
 
-def _without_connection(path: ClientPath, failure: Missing) -> Failure | Missing:
+def _without_connection(path: ClientPath, failure: Missing) -> PathFailure | Missing:
     """Judge an address to which no connection came about. Return ``failure`` itself if that proves nothing.
 
     It is a fault only if the user gave the address, and the connection was refused. An address from a file may have a
     port that only another load balancer uses.
     """
     if failure.reason is Reason.REFUSED and path.source is PathSource.GIVEN:
-        return Failure("refuses connections", "start it, and let it listen on this port")
+        return PathFailure("refuses connections", "start it, and let it listen on this port")
     return failure
 
 
-def _after_connecting(path: ClientPath, failure: Missing, forward_to_nodes: str) -> Failure | Missing:
+def _after_connecting(path: ClientPath, failure: Missing, forward_to_nodes: str) -> PathFailure | Missing:
     """Judge a connection that was accepted and then failed, by its stage: login, TLS, HTTP response or greeting.
 
     ``forward_to_nodes`` is the usual change, as an imperative clause. Return ``Missing`` if the failure proves
@@ -83,7 +83,7 @@ def _after_connecting(path: ClientPath, failure: Missing, forward_to_nodes: str)
     # the sentence on the failure without its address, which the finding names itself
     symptom = Missing(failure.state, failure.detail, "", failure.reason).why
     if path.stage is Stage.LOGIN:
-        return Failure(
+        return PathFailure(
             f"greets, but the login fails: it {symptom}", f"{forward_to_nodes}, without changing the traffic"
         )
     if path.stage is Stage.TLS:
@@ -93,53 +93,55 @@ def _after_connecting(path: ClientPath, failure: Missing, forward_to_nodes: str)
     if path.status is not None and not is_gateway_error and path.stage is not Stage.GREETING:
         return _by_status(path, path.status, forward_to_nodes)
     if failure.reason is Reason.UNEXPECTED_RESPONSE and not is_gateway_error:
-        return Failure(symptom, forward_to_nodes)
+        return PathFailure(symptom, forward_to_nodes)
     return _not_forwarded(path, failure, symptom, forward_to_nodes)
 
 
-def _not_forwarded(path: ClientPath, failure: Missing, symptom: str, forward_to_nodes: str) -> Failure:
+def _not_forwarded(path: ClientPath, failure: Missing, symptom: str, forward_to_nodes: str) -> PathFailure:
     """Return the failure of a load balancer that accepts a connection, but through which no node responds."""
     if path.protocol is not Protocol.NATS:
-        return Failure(symptom, forward_to_nodes, is_unforwarded=True)
+        return PathFailure(symptom, forward_to_nodes, is_unforwarded=True)
     no_greeting = "sends no NATS greeting" if failure.reason is Reason.NO_RESPONSE else "closes without a NATS greeting"
-    return Failure(no_greeting, f"{forward_to_nodes} as plain TCP", is_unforwarded=True)
+    return PathFailure(no_greeting, f"{forward_to_nodes} as plain TCP", is_unforwarded=True)
 
 
-def _in_tls(path: ClientPath, failure: Missing, symptom: str) -> Failure | Missing:
+def _in_tls(path: ClientPath, failure: Missing, symptom: str) -> PathFailure | Missing:
     """Judge a failed TLS handshake. It proves nothing if the NATS server behind the address does not require TLS."""
     if path.protocol is Protocol.NATS and path.greeting is not None and not path.greeting.tls_required:
-        return Missing(State.UNREADABLE, f"{path.url} does not require TLS; use nats:// in the URL", path.url)
+        return Missing(EvidenceState.UNREADABLE, f"{path.url} does not require TLS; use nats:// in the URL", path.url)
     if path.greeting is not None:
-        return Failure(f"greets, but the TLS handshake fails: it {symptom}", "pass TLS through to the nodes")
+        return PathFailure(f"greets, but the TLS handshake fails: it {symptom}", "pass TLS through to the nodes")
     change = f"enable TLS on this port, with a certificate for {path.host}"
-    return Failure(
+    return PathFailure(
         f"fails the TLS handshake: it {symptom}", change, is_unforwarded=failure.reason is Reason.NO_RESPONSE
     )
 
 
-def _by_status(path: ClientPath, status: int, forward_to_nodes: str) -> Failure | Missing:
+def _by_status(path: ClientPath, status: int, forward_to_nodes: str) -> PathFailure | Missing:
     """Judge an HTTP response that is not an error of a gateway; ``Missing`` if it may be intended, as a login is.
 
     ``is_from_server`` means that a node has sent the response: only a NATS server sends Sec-WebSocket-Version.
 
-    A ``Failure`` has the symptom and the change that repairs it. ``forward_to_nodes`` is the usual change.
+    A ``PathFailure`` has the symptom and the change that repairs it. ``forward_to_nodes`` is the usual change.
     """
     if path.is_redirect_loop:
-        return Failure("redirects to itself", "remove the redirect for requests that already came with https")
+        return PathFailure("redirects to itself", "remove the redirect for requests that already came with https")
     if path.is_from_server and status == _FORBIDDEN:
-        return Failure(f"refuses pages of {path.origin}", "pass the Host and Origin headers on unchanged")
+        return PathFailure(f"refuses pages of {path.origin}", "pass the Host and Origin headers on unchanged")
     if path.is_from_server and path.protocol is Protocol.HTTP:
-        return Failure("leads to a WebSocket port", forward_to_nodes)
+        return PathFailure("leads to a WebSocket port", forward_to_nodes)
     if path.is_from_server and status == _BAD_REQUEST:
-        return Failure(
+        return PathFailure(
             "does not forward the WebSocket upgrade: the node returns HTTP 400",
             "forward with HTTP/1.1, and pass on the headers Upgrade and Connection",
         )
     is_page_redirect = status in _REDIRECTS and path.protocol is Protocol.HTTP
     if status in _ACCESS_CONTROL_STATUSES or is_page_redirect:
-        return Missing(State.UNREADABLE, f"{path.url} returned HTTP {status}; it may require a login or TLS", path.url)
+        return Missing(
+            EvidenceState.UNREADABLE, f"{path.url} returned HTTP {status}; it may require a login or TLS", path.url
+        )
     if path.source is PathSource.USUAL:  # the doctor has only guessed this address
         why = f"{path.url} is not a WebSocket (HTTP {status}); use --url with the address of the WebSocket"
-        return Missing(State.NOT_ASKED, why, path.url)
+        return Missing(EvidenceState.NOT_ASKED, why, path.url)
     instead = " instead of a WebSocket" if path.protocol is Protocol.WEBSOCKET else ""
-    return Failure(f"returns HTTP {status}{instead}", forward_to_nodes)
+    return PathFailure(f"returns HTTP {status}{instead}", forward_to_nodes)

@@ -6,6 +6,7 @@ from symphony_doctor.api import (
     Cluster,
     Evidence,
     EvidenceEntry,
+    EvidenceState,
     Finding,
     Forwarding,
     Gap,
@@ -18,7 +19,6 @@ from symphony_doctor.api import (
     Seen,
     Service,
     Severity,
-    State,
     Subject,
     TimeoutSetting,
     check,
@@ -81,7 +81,9 @@ def _gaps_to_report(gaps: list[Gap], *, is_forwarded: bool) -> Iterator[Gap]:
     """
     yield from dict.fromkeys(gap for gap in gaps if not (is_forwarded and gap.missing.is_absence))
     if not is_forwarded and not gaps:
-        yield Gap(None, Missing(State.ABSENT, "no server in the given files forwards to a WebSocket or NATS port"))
+        yield Gap(
+            None, Missing(EvidenceState.ABSENT, "no server in the given files forwards to a WebSocket or NATS port")
+        )
 
 
 def _check_shortest_timeout(

@@ -10,6 +10,7 @@ from symphony_doctor.api import (
     ClientPath,
     Cluster,
     EvidenceEntry,
+    EvidenceState,
     Finding,
     Gap,
     Iterator,
@@ -26,7 +27,6 @@ from symphony_doctor.api import (
     Severity,
     Signer,
     Stage,
-    State,
     Subject,
     check,
     is_address,
@@ -36,7 +36,7 @@ from symphony_doctor.internal_api import cluster_finding, items_of, node_finding
 from ..common.causes import DOWN, SLOW_SERVER, anywhere, of_same_subject, on_same_node
 from ..common.wording import listing
 from .common import SOURCE
-from .path_failures import PORTS, Failure, failure_of
+from .path_failures import PORTS, PathFailure, failure_of
 
 _NODES_FAIL = (*DOWN, *on_same_node("UI001"), *SLOW_SERVER)
 _CONSEQUENCES = {
@@ -159,13 +159,13 @@ def _judge_public_address(cluster: Cluster, path: ClientPath, *, does_any_work: 
     certificate_finding = _rejected_certificate(cluster, path) or _incomplete_chain(cluster, path)
     if certificate_finding is not None:
         yield certificate_finding
-    elif isinstance(failure, Failure):
+    elif isinstance(failure, PathFailure):
         yield _failure_finding(cluster, path, failure)
     elif failure is not None:
         yield _inconclusive_gap(failure, is_guessed=is_guessed)
     elif path.distrust is not None:
         # the address works, but this machine does not trust the CA of its certificate
-        yield Gap(None, Missing(State.NOT_ASKED, f"use --tlsca for a private CA: {path.distrust.why}"))
+        yield Gap(None, Missing(EvidenceState.NOT_ASKED, f"use --tlsca for a private CA: {path.distrust.why}"))
 
 
 def _inconclusive_gap(error: Missing, *, is_guessed: bool) -> Gap:
@@ -176,7 +176,7 @@ def _inconclusive_gap(error: Missing, *, is_guessed: bool) -> Gap:
     """
     if error.reason is Reason.NOT_GIVEN:
         return Gap(None, error)
-    state = State.NOT_ASKED if is_guessed else error.state
+    state = EvidenceState.NOT_ASKED if is_guessed else error.state
     return Gap(None, Missing(state, error.why))
 
 
@@ -185,7 +185,7 @@ def _name(path: ClientPath) -> str:
     return path.url.removesuffix("/api/v1/ready")
 
 
-def _failure_finding(cluster: Cluster, path: ClientPath, failure: Failure) -> Finding:
+def _failure_finding(cluster: Cluster, path: ClientPath, failure: PathFailure) -> Finding:
     """Return the finding for a public address at which the load balancer fails.
 
     If the fault can come from the nodes, the finding names those that also fail without the load balancer, so that
@@ -219,7 +219,7 @@ def _fails_sometimes(path: ClientPath) -> bool:
     return 0 < path.failures < path.attempts
 
 
-def _suspected_nodes(path: ClientPath, failure: Failure, works_directly: dict[str, bool | None]) -> list[str]:
+def _suspected_nodes(path: ClientPath, failure: PathFailure, works_directly: dict[str, bool | None]) -> list[str]:
     """Return the nodes that may cause a failure at the load balancer: those whose port also fails without it.
 
     Nodes can be the cause in two cases. The load balancer gets no response from a node. Or it returns an HTTP error
@@ -237,7 +237,7 @@ def _may_have_other_cause(cluster: Cluster, path: ClientPath, suspected_nodes: l
     return bool(suspected_nodes) or _forwards_to_unknown_address(cluster) or path.protocol is not Protocol.HTTP
 
 
-def _failure_detail(path: ClientPath, failure: Failure, works_directly: dict[str, bool | None]) -> str:
+def _failure_detail(path: ClientPath, failure: PathFailure, works_directly: dict[str, bool | None]) -> str:
     """Say which clients fail at a public address, and name the working nodes if the load balancer reaches none."""
     if failure.is_partial:
         detail = "Only clients with the option to begin with the TLS handshake can connect."
@@ -251,7 +251,7 @@ def _failure_detail(path: ClientPath, failure: Failure, works_directly: dict[str
     return detail
 
 
-def _failure_subject(path: ClientPath, failure: Failure) -> Subject:
+def _failure_subject(path: ClientPath, failure: PathFailure) -> Subject:
     """Return the host as the subject if the fault breaks all its protocols in the same way; otherwise the URL."""
     affects_whole_host = failure.is_unforwarded or path.stage in {Stage.TCP, Stage.TLS}
     return Subject("cluster", path.host if affects_whole_host else path.url)
@@ -294,7 +294,7 @@ def _forwards_to_unknown_address(cluster: Cluster) -> bool:
     return False
 
 
-def _reload(cluster: Cluster, path: ClientPath, failure: Failure) -> tuple[Remedy, ...]:
+def _reload(cluster: Cluster, path: ClientPath, failure: PathFailure) -> tuple[Remedy, ...]:
     """Return the remedy of reloading a load balancer that does not reach the nodes; nothing for any other failure.
 
     A reload can help for two reasons. If the load balancer's file lists the nodes by host name, it may still use the

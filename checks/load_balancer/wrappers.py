@@ -50,7 +50,7 @@ _HOW_TO_PASS_TLS_THROUGH = {
 }
 
 
-def unexpected(
+def unexpected_wrappers(
     cluster: Cluster, service: Service, placed: PoolInFile, forwarding: Forwarding
 ) -> Iterator[Finding | Gap]:
     """Report TLS or a PROXY header that a load balancer sends to nodes which do not expect it, and so disconnect.
@@ -99,7 +99,7 @@ def _why_proxy_setting_fails(service: Service) -> str:
     return "The setting proxy_protocol applies only to the NATS port."
 
 
-def ended_tls(cluster: Cluster, placed: PoolInFile, forwarding: Forwarding) -> Finding | None:
+def tls_termination_finding(cluster: Cluster, placed: PoolInFile, forwarding: Forwarding) -> Finding | None:
     """Return the finding for a load balancer that ends TLS on its NATS port, so that it waits for the client.
 
     A NATS client waits for the server's greeting instead. That is an error if a node requires TLS, a note if the

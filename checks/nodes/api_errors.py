@@ -7,6 +7,7 @@ from typing import NamedTuple
 from symphony_doctor.api import (
     Cluster,
     EvidenceEntry,
+    EvidenceState,
     Finding,
     Gap,
     Iterator,
@@ -16,7 +17,6 @@ from symphony_doctor.api import (
     RequestEffect,
     Seen,
     Severity,
-    State,
     Subject,
     check,
     known,
@@ -25,7 +25,7 @@ from symphony_doctor.internal_api import cluster_finding, require, retention
 
 from ..common.causes import DIVIDED, LESS_REDUNDANT, anywhere, of_same_account, of_same_subject
 from ..common.samples import seconds_between
-from ..common.wording import account_words
+from ..common.wording import account_text
 from ..remedies.commands import show
 
 _STILL_REFUSED = 2
@@ -82,7 +82,9 @@ def api_requests_refused(
     jetstreams = yield from require(cluster, lambda node: node.jetstream)
     for name, seen in jetstreams.items():
         if seen.value.enabled and seen.value.api is None:
-            yield Gap(name, Missing(State.NOT_ASKED, "an earlier release did not read the API counters", seen.where))
+            yield Gap(
+                name, Missing(EvidenceState.NOT_ASKED, "an earlier release did not read the API counters", seen.where)
+            )
     earlier_counters = _counters(cluster.earlier.value) if isinstance(cluster.earlier, Seen) else None
     for account, counters in sorted(_counters(cluster).items()):
         if not _is_mostly_refused(counters, least_errors, most_percent):
@@ -116,7 +118,7 @@ def _refusals_finding(
 
     It is only information if the account has a bucket without direct reads, where a missing key counts as an error.
     """
-    name = account_words(cluster, account)
+    name = account_text(cluster, account)
     # the maximum keeps the result at or below 100
     refused_percent = 100 * counters.errors // max(counters.total, counters.errors)
     bucket = _indirect_bucket(cluster, account)

@@ -30,9 +30,9 @@ from symphony_doctor.api import (
     Severity,
     Subject,
     check,
+    format_size,
     known,
     plural,
-    size_words,
 )
 from symphony_doctor.internal_api import (
     NEW_CREDENTIALS,
@@ -48,7 +48,7 @@ from symphony_doctor.internal_api import (
 from ..common.causes import DIVIDED, SLOW_SERVER, anywhere, on_same_node
 from ..common.ongoing_complaints import current_logs, logged_lines, recent_events
 from ..common.samples import earlier_sample
-from ..common.wording import account_words, listing, short_key, span_words
+from ..common.wording import account_text, listing, short_key, span_text
 from ..remedies.commands import report
 
 _LIMITS = {
@@ -432,7 +432,7 @@ def _slow_consumers_finding(
     if server is not None:
         count = server.value.slow_consumers
         uptime = cluster.observed_at - server.value.started_at
-        title = f"{node} had {plural(count, 'slow consumer')} in the {span_words(uptime)} since its start"
+        title = f"{node} had {plural(count, 'slow consumer')} in the {span_text(uptime)} since its start"
         if server.value.slow_routes:
             including_routes = f", including {plural(server.value.slow_routes, 'route')} to other servers"
         evidence.insert(0, EvidenceEntry(node, server.where, expected, f"{count}{including_routes}"))
@@ -478,7 +478,7 @@ def _backlogs(cluster: Cluster, reported_clients: set[str]) -> Iterator[Finding 
         elif earlier and _is_backlog_stuck(earlier, load):
             name = load.name or "a client"
             findings_by_client[client] = node_finding(
-                title=f"{node} has a backlog of {size_words(load.pending_bytes)} for {client}",
+                title=f"{node} has a backlog of {format_size(load.pending_bytes)} for {client}",
                 detail="The client reads too slowly. Its messages are late, and the server may disconnect it.",
                 subject=Subject("setting", f"backlog of {name} at {load.host}", load.account or None),
                 evidence=EvidenceEntry(node, "CONNZ", "no backlog", f"{load.pending_bytes:,} pending bytes"),
@@ -565,6 +565,6 @@ def _client_loads(cluster: Cluster) -> Iterator[tuple[str, ClientLoad]]:
 
 def _describe_client(cluster: Cluster, host: str, account: str = "", name: str = "") -> str:
     """Return ``client NAME of account ACCOUNT at HOST``, without the parts that are unknown."""
-    of_account = f" of account {account_words(cluster, account)}" if account else ""
+    of_account = f" of account {account_text(cluster, account)}" if account else ""
     at_host = f" at {host}" if host else ""
     return f"client {name or 'without a name'}{of_account}{at_host}"

@@ -26,12 +26,12 @@ from symphony_doctor.api import (
     is_account_key,
     on_each,
 )
-from symphony_doctor.internal_api import advised, by_key, exact_error, node_finding
+from symphony_doctor.internal_api import by_key, exact_error, node_finding, remedy_from_advice
 
 from ..common.causes import DIVIDED, LESS_REDUNDANT, REJECTED, SLOW_SERVER, anywhere, of_same_account, on_same_node
 from ..common.handshakes import TLS, handshake_cause
-from ..common.ongoing_complaints import UNREACHABLE, Complaint, current_logs, ongoing_complaints
-from ..common.wording import account_words, listing, verb
+from ..common.ongoing_complaints import UNREACHABLE, LogComplaint, current_logs, ongoing_complaints
+from ..common.wording import account_text, listing, verb
 from ..remedies.commands import CHECK_SERVERS, LIST_SERVERS, REPORT_JETSTREAM, check_log, restart, show
 from ..remedies.lost_machines import follow_moved_node
 from ..remedies.network import dial_failure
@@ -125,7 +125,7 @@ def log_account_jetstream(
     by_account = by_key((_account_key(cluster, complaint.event.about), complaint) for complaint in all_complaints)
     for account, complaints in sorted(by_account.items()):
         nodes = _nodes(complaints)
-        name = f"account {account_words(cluster, account)}" if account else "an unnamed account"
+        name = f"account {account_text(cluster, account)}" if account else "an unnamed account"
         file = f"accounts/{account}.jwt" if is_account_key(account) else "accounts"
         yield node_finding(
             title=f"{_logs_still_report(nodes)} that JetStream is not enabled for {name}",
@@ -204,7 +204,7 @@ def log_kv_create_failed(
         yield _bucket_finding(bucket, complaints)
 
 
-def _bucket_finding(bucket: str, complaints: list[Complaint]) -> Finding:
+def _bucket_finding(bucket: str, complaints: list[LogComplaint]) -> Finding:
     """Return the finding for a bucket that cannot be created. ``bucket`` is empty if the log does not name it."""
     nodes = _nodes(complaints)
     stream = f"KV_{bucket}" if bucket else "a bucket that the line does not name"
@@ -270,7 +270,7 @@ def log_route_errors(
     Verify: `nats server list` shows the same number of routes for every server.
     """
     all_complaints = yield from _require_complaints(cluster, LogKind.ROUTE, lasts_seconds, silent_seconds)
-    by_reason: dict[str, list[Complaint]] = {}
+    by_reason: dict[str, list[LogComplaint]] = {}
     for complaint in all_complaints:
         # `about` is the reason in the log line. For a failed handshake it is "TLS" and a cause; all of those are one
         # finding
@@ -280,7 +280,7 @@ def log_route_errors(
         yield _route_errors_finding(cluster, reason, complaints)
 
 
-def _route_errors_finding(cluster: Cluster, reason: str, complaints: list[Complaint]) -> Finding:
+def _route_errors_finding(cluster: Cluster, reason: str, complaints: list[LogComplaint]) -> Finding:
     """Return the finding for the route errors with one reason, with the most specific cause that the lines show.
 
     That is the cause of a failed TLS handshake, else that of a failed dial, else an entry in the table of known errors.
@@ -307,7 +307,7 @@ def _route_errors_finding(cluster: Cluster, reason: str, complaints: list[Compla
         known_errors = filter(None, (exact_error(complaint.event.text) for complaint in complaints))
         if known_error := next(known_errors, None):
             detail = f"{known_error.cause}. {detail}"
-            remedies.append(advised(known_error.advice))
+            remedies.append(remedy_from_advice(known_error.advice))
     list_routes = Remedy("List the routes of each server, with system-account credentials", (LIST_SERVERS,))
     return node_finding(
         title=f"{_logs_still_report(nodes)} route errors: {cause}",
@@ -319,13 +319,13 @@ def _route_errors_finding(cluster: Cluster, reason: str, complaints: list[Compla
     )
 
 
-def _dial_remedies(cluster: Cluster, complaints: Iterable[Complaint]) -> dict[str, Remedy]:
+def _dial_remedies(cluster: Cluster, complaints: Iterable[LogComplaint]) -> dict[str, Remedy]:
     """Return each cause for which the servers cannot reach a logged address, with its remedy."""
     with_address = (complaint for complaint in complaints if complaint.event.peer)
     return dict(dial_failure(cluster, dial.node, dial.event.peer, dial.event.error) for dial in with_address)
 
 
-def _name_remote_peers(complaints: Iterable[Complaint]) -> str:
+def _name_remote_peers(complaints: Iterable[LogComplaint]) -> str:
     """Return the sentence that names the other ends of the failing routes."""
     peers = sorted({complaint.event.peer for complaint in complaints if complaint.event.peer})
     if not peers:
@@ -333,7 +333,7 @@ def _name_remote_peers(complaints: Iterable[Complaint]) -> str:
     return f"{verb(len(peers), 'The remote peer is', 'The remote peers are')} {listing(peers)}."
 
 
-def _end_stale_dials(cluster: Cluster, complaints: Sequence[Complaint]) -> Iterator[Remedy]:
+def _end_stale_dials(cluster: Cluster, complaints: Sequence[LogComplaint]) -> Iterator[Remedy]:
     """Yield the restart of servers that keep dialling a dedicated route for an account that no longer has one.
 
     A node that once ran with another identity has announced a dedicated route for its former system account. The other
@@ -379,14 +379,14 @@ _REASONS = {
 
 def _require_complaints(
     cluster: Cluster, kind: LogKind, lasts: float, silent: float
-) -> Generator[Gap, None, list[Complaint]]:
+) -> Generator[Gap, None, list[LogComplaint]]:
     """Return the log complaints of one kind that still continue, and yield a gap for each log that is missing."""
     logs, gaps = current_logs(cluster)
     yield from gaps
     return list(ongoing_complaints(cluster, logs, kind, lasts_seconds=lasts, silent_seconds=silent))
 
 
-def _nodes(complaints: Iterable[Complaint]) -> tuple[str, ...]:
+def _nodes(complaints: Iterable[LogComplaint]) -> tuple[str, ...]:
     return tuple(sorted({complaint.node for complaint in complaints}))
 
 

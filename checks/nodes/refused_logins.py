@@ -22,10 +22,18 @@ from symphony_doctor.api import (
     Subject,
     check,
 )
-from symphony_doctor.internal_api import RefusedLogin, advised, by_key, exact_error, gaps_of, node_finding, one_sample
+from symphony_doctor.internal_api import (
+    RefusedLogin,
+    by_key,
+    exact_error,
+    gaps_of,
+    node_finding,
+    one_sample,
+    remedy_from_advice,
+)
 
 from ..common.causes import DIVIDED, REJECTED, SLOW_SERVER, anywhere, on_same_node
-from ..common.wording import account_words, by_server_name, listing, verb
+from ..common.wording import account_text, by_server_name, listing, verb
 from ..remedies.commands import check_log, edit
 
 _OF_IDENTITY = ("ID003", "ID005", "ID006", "AC001", "AC002", "AC003", "AC009", "AC012", "CF004", "CF006", "CF008",
@@ -128,11 +136,11 @@ def _refusal_finding(cluster: Cluster, subject: Subject, refusals: _Refusals) ->
     # the defaults come from the table of known NATS errors; two of the cases below have a better remedy or detail
     known_error = exact_error(error)
     detail = f"{known_error.cause}." if known_error else "The doctor does not know the cause of this error."
-    remedies = [advised(known_error.advice)] if known_error else []
+    remedies = [remedy_from_advice(known_error.advice)] if known_error else []
     claims: tuple[Claim, ...] = ()
     is_server_limit = login.refusal.reason is Reason.TOO_MANY_CLIENTS
     if _is_account_limit(login):
-        account = f"account {account_words(cluster, login.account)}" if login.account else "the doctor's account"
+        account = f"account {account_text(cluster, login.account)}" if login.account else "the doctor's account"
         title = f"{nodes_refuse} new clients of {account}: {error}"
         severity = Severity.ERROR
     elif is_server_limit:

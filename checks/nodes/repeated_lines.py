@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from symphony_doctor.api import (
     Cluster,
     EvidenceEntry,
+    EvidenceState,
     Finding,
     Gap,
     Iterable,
@@ -24,17 +25,16 @@ from symphony_doctor.api import (
     Seen,
     SettingChange,
     Severity,
-    State,
     Subject,
     check,
 )
-from symphony_doctor.internal_api import advised, exact_error, node_finding, server_versions
+from symphony_doctor.internal_api import exact_error, node_finding, remedy_from_advice, server_versions
 
 from ..common.causes import DIVIDED, LESS_REDUNDANT, REJECTED, SLOW_SERVER, STORE_OUTDATED, anywhere, on_same_node
 from ..common.ongoing_complaints import current_logs, duration, end_of
 from ..common.settings import setting_of
 from ..common.streams import subject_of
-from ..common.wording import account_words, listing, verb
+from ..common.wording import account_text, listing, verb
 from ..remedies.commands import check_log, edit, show
 
 _OUTAGES = ("QU001", "JS006", "JS019", "CF002", "DL002", "DL007", "RT001", "RT004", "RT006", "RT007", "RT008", "RT009",
@@ -116,7 +116,9 @@ def log_repeated_complaint(
     complaints: list[_Complaint] = []
     for node, log in node_logs:
         if log.repeated is None:
-            yield Gap(node.name, Missing(State.NOT_ASKED, "an earlier release did not count these lines", log.path))
+            yield Gap(
+                node.name, Missing(EvidenceState.NOT_ASKED, "an earlier release did not count these lines", log.path)
+            )
         if log.stopped:
             continue
         in_log = _complaints_in_log(cluster, node, log, disturbances, least_lines, lasts_seconds)
@@ -326,11 +328,11 @@ def _all_ignore_unknown_fields(cluster: Cluster, names: tuple[str, ...]) -> bool
 
 def _title(cluster: Cluster, subject: Subject, nodes: tuple[str, ...], complaint: _Complaint) -> str:
     """Return a title that quotes a line. The quote is shortened, and has the name of an account instead of its key."""
-    account = account_words(cluster, subject.account or subject.name)
+    account = account_text(cluster, subject.account or subject.name)
     about = {"stream": f" with stream {subject.name}", "account": f" with account {account}"}.get(subject.kind, "")
     message = complaint.line.message
     if account_key := complaint.line.account:
-        account_name, _, _ = account_words(cluster, account_key).partition(" (")
+        account_name, _, _ = account_text(cluster, account_key).partition(" (")
         message = message.replace(account_key, account_name)
     if len(message) > _MAX_MESSAGE_CHARACTERS:
         message = f"{message[: _MAX_MESSAGE_CHARACTERS - 1]}…"
@@ -342,7 +344,7 @@ def _inspections(cluster: Cluster, subject: Subject, nodes: tuple[str, ...]) -> 
     """Return the remedies that show the logs, and the stream if the subject is an existing one."""
     remedies = [check_log(nodes, 500, "around these lines")]
     if subject.account and cluster.stream(subject.account, subject.name) is not None:
-        title = f"Check the stream, with credentials of account {account_words(cluster, subject.account)}"
+        title = f"Check the stream, with credentials of account {account_text(cluster, subject.account)}"
         remedies.append(Remedy(title, (show("stream", "info", name=subject.name),)))
     return remedies
 
@@ -363,7 +365,7 @@ def _with_cause(finding: Finding, complaint: _Complaint) -> Finding:
     return replace(
         finding,
         detail=f"{known_error.cause}. The log of {complaint.node} contains this line {_frequency(complaint)}.",
-        remedies=(advised(known_error.advice), *finding.remedies),
+        remedies=(remedy_from_advice(known_error.advice), *finding.remedies),
         explains=symptoms,
     )
 

@@ -27,7 +27,7 @@ from symphony_doctor.internal_api import EntryKind, node_finding, require
 
 from ..common.causes import on_same_node
 from ..common.failure_causes import fatal_line
-from ..common.wording import minute_words
+from ..common.wording import minute_text
 from ..remedies.commands import read_log
 from ..remedies.starting import list_loading
 
@@ -201,7 +201,7 @@ def _longest_fatal_run(log: Log, crashes: list[float]) -> float | None:
 def _crashes_finding(node: str, log: Log, crashes: list[float], now: float) -> Finding:
     """Return the finding for a server that has crashed repeatedly. ``crashes`` are the times of the next starts."""
     return node_finding(
-        title=f"{node} crashed or was killed {len(crashes)} times in {minute_words(now - crashes[0])}",
+        title=f"{node} crashed or was killed {len(crashes)} times in {minute_text(now - crashes[0])}",
         detail="Its log contains no shutdown before these starts. The node was missing after each crash.",
         evidence=EvidenceEntry(node, log.path, "a shutdown before each start", f"{len(crashes)} starts without one"),
         remedies=Remedy(

@@ -31,12 +31,12 @@ from symphony_doctor.internal_api import (
     StatefulSet,
     doctor_command,
     dropped_pods,
+    kubectl_scale_arguments,
     node_finding,
     object_with_config,
     one_sample,
     replicas_with,
     require,
-    scale_words,
     stateful_set_of,
 )
 
@@ -130,7 +130,7 @@ def _scale_back(cluster: Cluster, stateful_set: StatefulSet, peers: Sequence[Dro
     """
     replicas = replicas_with(stateful_set, peers[-1])
     title = f"Scale StatefulSet {stateful_set.name} back to {plural(replicas, 'replica')}"
-    scale_arguments = scale_words(stateful_set.name, replicas)
+    scale_arguments = kubectl_scale_arguments(stateful_set.name, replicas)
     remedy = change_object(title, stateful_set.namespace, *scale_arguments)
     # the pods start by themselves, and leave nothing to `fix`
     remedy = replace(remedy, follow_ups=(f"Run {doctor_command('run', '--wait', '2m')}",))

@@ -10,6 +10,7 @@ from symphony_doctor.api import (
     AnyStep,
     Cluster,
     EvidenceEntry,
+    EvidenceState,
     Finding,
     Gap,
     Inspect,
@@ -27,18 +28,17 @@ from symphony_doctor.api import (
     Seen,
     Server,
     Severity,
-    State,
     Subject,
     Unit,
     check,
-    size_words,
+    format_size,
 )
 from symphony_doctor.internal_api import namespace_of, node_finding, node_of, one_sample, require
 
 from ..common.causes import FULL_DISK, on_same_node
 from ..common.ongoing_complaints import recent_events
 from ..common.stalls import delays, logged_stalls
-from ..common.wording import time_words
+from ..common.wording import time_text
 from ..remedies.charts import open_files_of_pod
 from ..remedies.commands import RESTART, describe_container, edit, report
 
@@ -179,7 +179,7 @@ def _dropped_requests_finding(node: str, event: LogEvent) -> Finding:
 _MIN_STALLED_THREADS = 3
 """Threads that wait for a disk: a single one may be a large file that is being written."""
 
-_NOT_HERE = Missing(State.ABSENT, "no server of the cluster runs where the doctor reads files")
+_NOT_HERE = Missing(EvidenceState.ABSENT, "no server of the cluster runs where the doctor reads files")
 
 
 @one_sample("the source has watched the server for seconds")
@@ -332,7 +332,7 @@ class _StallSigns(NamedTuple):
     def evidence(self) -> list[tuple[str, str]]:
         """Return the place and the text of each sign. Of the stalls in the logs, only the last three are listed."""
         entries = [(self.slow_line.where, self.slow_line.text)] if self.slow_line else []
-        entries += [("log", f"a stall until {time_words(time)}") for time in self.stall_times[-3:]]
+        entries += [("log", f"a stall until {time_text(time)}") for time in self.stall_times[-3:]]
         for delay in (self.first_delay, self.second_delay):
             if delay:
                 entries.append(("INFO, ROUTEZ", f"a response after {delay:.1f} s"))
@@ -416,7 +416,7 @@ def memory_limit(cluster: Cluster, *, most_percent: float = 95.0) -> Iterator[Fi
                 name,
                 seen.where,
                 f"less than {most_percent:g} %",
-                f"{size_words(use.used)} of {size_words(use.limit)}",
+                f"{format_size(use.used)} of {format_size(use.limit)}",
             ),
             remedies=Remedy(
                 f"Raise the memory limit of {name}, and set GOMEMLIMIT to 90 % of it",

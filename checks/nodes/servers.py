@@ -32,9 +32,9 @@ from symphony_doctor.api import (
 from symphony_doctor.internal_api import namespace_of, node_finding, one_sample, require
 
 from ..common.causes import DIVIDED, LESS_REDUNDANT, SLOW_SERVER, STORE_FAILS, STORE_OUTDATED, anywhere, on_same_node
-from ..common.clocks import THIS_MACHINE, Clock, electing, odd_clocks
+from ..common.clocks import THIS_MACHINE, ClockOffset, find_wrong_clocks, gaps_during_elections
 from ..common.samples import earlier_sample
-from ..common.wording import differing, listing, release_order, side_by_side, span_words, verb
+from ..common.wording import differing, listing, release_order, side_by_side, span_text, verb
 from ..remedies.commands import LIST_SERVERS, check_log, restart
 
 _HOUR = 3600
@@ -83,7 +83,7 @@ def server_unhealthy(cluster: Cluster, *, settling_seconds: int = 10) -> Iterato
     """
     healths = yield from require(cluster, lambda node: node.health)
     # a server that has just started may still elect leaders, so its problems are not a finding yet
-    gaps_of_young_servers = {gap.node: gap for gap in electing(cluster, settling_seconds)}
+    gaps_of_young_servers = {gap.node: gap for gap in gaps_during_elections(cluster, settling_seconds)}
     earlier_healths, _ = known(earlier_sample(cluster), lambda node: node.health)
     for node, seen in sorted(healths.items()):
         earlier = earlier_healths[node].value if node in earlier_healths else None
@@ -242,10 +242,10 @@ def clock_skew(cluster: Cluster, *, most_seconds: float = 1.0) -> Iterator[Findi
     """
     readings = yield from require(cluster, _clock)
     clocks = {
-        node: Clock(seen.value.clock_offset, seen.value.round_trip / 2) for node, seen in sorted(readings.items())
+        node: ClockOffset(seen.value.clock_offset, seen.value.round_trip / 2) for node, seen in sorted(readings.items())
     }
     # the largest group of servers that agree is taken to be right. This machine is named only if all servers agree
-    wrong_clocks, right_offset = odd_clocks(clocks, most_seconds)
+    wrong_clocks, right_offset = find_wrong_clocks(clocks, most_seconds)
     if not wrong_clocks:
         return
     nodes, title = _suspect_nodes_and_title(clocks, wrong_clocks, right_offset)
@@ -278,7 +278,7 @@ def clock_skew(cluster: Cluster, *, most_seconds: float = 1.0) -> Iterator[Findi
 
 
 def _suspect_nodes_and_title(
-    clocks: dict[str, Clock], wrong_clocks: tuple[str, ...], right_offset: float
+    clocks: dict[str, ClockOffset], wrong_clocks: tuple[str, ...], right_offset: float
 ) -> tuple[tuple[str, ...], str]:
     """Return the nodes whose clocks may be wrong, and the title of the finding. No node means this machine's clock.
 
@@ -324,6 +324,6 @@ def _clock(node: Node) -> Evidence[Server | Ping]:
 def _ahead(seconds: float, other: str) -> str:
     """Describe an offset against the clock ``other``, such as ``2.5 s behind them``."""
     size = abs(seconds)
-    amount = span_words(size) if size >= _HOUR else f"{size:.1f} s"
+    amount = span_text(size) if size >= _HOUR else f"{size:.1f} s"
     direction = "ahead of" if seconds > 0 else "behind"
     return f"{amount} {direction} {other}"

@@ -14,7 +14,7 @@ from symphony_doctor.api import (
     Subject,
     check,
 )
-from symphony_doctor.internal_api import advised, gaps_of, node_finding, one_sample, upgrade_risks
+from symphony_doctor.internal_api import gaps_of, node_finding, one_sample, remedy_from_advice, upgrade_risks
 
 
 @one_sample("it is a note on a later upgrade")
@@ -51,5 +51,5 @@ def upgrade_defaults(cluster: Cluster) -> Iterator[Finding | Gap]:
             subject=Subject("setting", default.key),
             nodes=risk.nodes,
             evidence=(EvidenceEntry(risk.nodes[0], default.key, expected, affected) for affected in risk.affected),
-            remedies=advised(default.advice),
+            remedies=remedy_from_advice(default.advice),
         )

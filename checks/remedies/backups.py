@@ -7,7 +7,7 @@ from collections.abc import Collection
 from msgspec.structs import replace
 from symphony_doctor.api import (
     AnyStep,
-    Aside,
+    BackupLocation,
     ByHand,
     Cluster,
     CopyConfiguration,
@@ -236,7 +236,7 @@ def _start_with_empty_stores(cluster: Cluster, backed_up: Mapping[str, tuple[Str
             accounts = accounts_of(node)
             yield from step(
                 f"5. Give {node.name} the identity of {primary}. Keep its server_name, ports and cluster block",
-                MoveAside(accounts, Aside(accounts)),
+                MoveAside(accounts, BackupLocation(accounts)),
                 CopyConfiguration(primary),
                 node=node.name,
             )

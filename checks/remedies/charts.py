@@ -24,12 +24,12 @@ def change_object(title: str, namespace: str, *arguments: str, risk: Risk = Risk
     )
 
 
-def patch_words(kind: str, name: str, patch: Mapping[str, object]) -> tuple[str, ...]:
+def patch_arguments(kind: str, name: str, patch: Mapping[str, object]) -> tuple[str, ...]:
     """Return the arguments of kubectl that merge ``patch`` into the field ``spec`` of an object."""
-    return "patch", f"{kind}/{name}", "-p", json_word({"spec": patch})
+    return "patch", f"{kind}/{name}", "-p", json_argument({"spec": patch})
 
 
-def json_word(value: object) -> str:
+def json_argument(value: object) -> str:
     """Return a value as compact JSON, for one argument of a command.
 
     An unprintable character is left unescaped, so that the report omits the command, as it does for any such name.
@@ -42,7 +42,7 @@ def json_word(value: object) -> str:
 def change_container(cluster: Cluster, stateful_set: StatefulSet, title: str, fields: Mapping[str, object]) -> Remedy:
     """Return the remedy that sets some ``fields`` of the node's container in the template of a StatefulSet."""
     containers = [{"name": stateful_set.container, **fields}]
-    arguments = patch_words("statefulset", stateful_set.name, {"template": {"spec": {"containers": containers}}})
+    arguments = patch_arguments("statefulset", stateful_set.name, {"template": {"spec": {"containers": containers}}})
     return change_template(cluster, stateful_set, title, *arguments)
 
 

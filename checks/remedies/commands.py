@@ -9,7 +9,7 @@ from itertools import chain
 from msgspec.structs import replace
 from symphony_doctor.api import (
     AnyStep,
-    Aside,
+    BackupLocation,
     Cluster,
     Doctor,
     Edit,
@@ -56,7 +56,7 @@ DURATION = re.compile(r"\d+[smh]")
 """A text that the server takes for a number, unless it is in quotation marks."""
 
 
-def nats(*subcommand: str, name: str, options: tuple[str | Aside, ...] = ()) -> Nats:
+def nats(*subcommand: str, name: str, options: tuple[str | BackupLocation, ...] = ()) -> Nats:
     """Return ``nats SUBCOMMAND NAME OPTIONS``, a command that changes the stream, bucket or consumer ``name``."""
     return Nats(subcommand, name, options)
 

@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterable
 
 from msgspec.structs import replace
 from symphony_doctor.api import AnyStep, Cluster, Finding, Node, Remedy, Seen, SettingChange
-from symphony_doctor.internal_api import effective, is_written_since_start, node_of, written_by_own_clock
+from symphony_doctor.internal_api import effective, is_written_since_start, node_of, written_by_doctor_clock
 
 from ..common.wording import listing, verb
 from .commands import RESTART, WAIT, edit
@@ -27,7 +27,7 @@ def changed_on_purpose(cluster: Cluster, file: str, deviating: Iterable[str], us
     changed = []
     for name in deviating:
         node = node_of(cluster, name)
-        written_at = written_by_own_clock(node, file)
+        written_at = written_by_doctor_clock(node, file)
         if written_at is not None and written_at > oldest_usual and _works(cluster, node):
             changed.append(name)
     return tuple(changed)
@@ -35,7 +35,7 @@ def changed_on_purpose(cluster: Cluster, file: str, deviating: Iterable[str], us
 
 def _oldest_write(cluster: Cluster, names: Iterable[str], file: str) -> float | None:
     """Return the earliest time at which a file was last written on any of some nodes; ``None`` if none is known."""
-    times = (written_by_own_clock(node_of(cluster, name), file) for name in names)
+    times = (written_by_doctor_clock(node_of(cluster, name), file) for name in names)
     return min((written_at for written_at in times if written_at is not None), default=None)
 
 

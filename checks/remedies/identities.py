@@ -9,10 +9,10 @@ from msgspec.structs import replace
 from symphony_doctor.api import (
     SYSTEM_BUCKETS,
     AnyStep,
-    Aside,
+    BackupLocation,
     ByHand,
     Cluster,
-    Copies,
+    ClusterReplicas,
     CopyConfiguration,
     Doctor,
     Inspect,
@@ -45,7 +45,7 @@ from .paths import (
     copy_store,
     directory_argument,
     move_store_aside,
-    part_aside,
+    part_backup_path,
     storage_of,
     store_of,
 )
@@ -108,7 +108,7 @@ def weight(cluster: Cluster, names: Iterable[str]) -> DataWeight:
     """Return how much data some nodes hold. The highest sequence of a stream on them counts as its messages."""
     nodes = tuple(names)
     user_streams = user_streams_on(cluster, nodes)
-    replicas = Copies(cluster)
+    replicas = ClusterReplicas(cluster)
     messages = 0
     for key in user_streams:
         stream = cluster.stream(key.account, key.name)
@@ -118,7 +118,7 @@ def weight(cluster: Cluster, names: Iterable[str]) -> DataWeight:
     return DataWeight(user_streams=len(user_streams), all_streams=len(held_by(cluster, *nodes)), user_messages=messages)
 
 
-def kept_and_foreign(cluster: Cluster) -> tuple[tuple[str, ...], tuple[str, ...]]:
+def nodes_to_keep_and_foreign(cluster: Cluster) -> tuple[tuple[str, ...], tuple[str, ...]]:
     """Return the nodes with the NATS operator that the cluster should keep, and the nodes with another one.
 
     Both are empty if all nodes agree. A node whose operator is unknown is in neither.
@@ -383,18 +383,18 @@ def _move_data_aside(cluster: Cluster, source: str, node: Node, saved: Iterable[
     the directory of a differing system account leaves it. The ``saved`` streams have a backup, so they do not count as
     discarded.
     """
-    destination_by_path: dict[str, Aside] = {}
+    destination_by_path: dict[str, BackupLocation] = {}
     if keeps_store(cluster, source, node):
         system_account = _system_account(cluster, node.name)
         if system_account != _system_account(cluster, source) and system_account in _stored_accounts(node):
             # the node has started with this system account, and has begun a second meta group
-            destination_by_path[f"{store_of(node)}/{system_account}"] = part_aside(node, str(system_account))
+            destination_by_path[f"{store_of(node)}/{system_account}"] = part_backup_path(node, str(system_account))
     elif not is_absent(node.store):
         unsaved = user_streams_on(cluster, (node.name,)).difference(saved)
         yield move_store_aside(node, discard(node, unsaved))
     if not is_absent(node.account_files):
         jwt_directory = accounts_of(node)
-        destination_by_path[jwt_directory] = Aside(jwt_directory)
+        destination_by_path[jwt_directory] = BackupLocation(jwt_directory)
     for path, destination in destination_by_path.items():
         yield MoveAside(path, destination)
 

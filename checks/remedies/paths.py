@@ -9,7 +9,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 from symphony_doctor.api import (
     AnyStep,
-    Aside,
+    BackupLocation,
     CopyFiles,
     Discard,
     Iterator,
@@ -21,7 +21,7 @@ from symphony_doctor.api import (
     held_streams,
     path_argument,
 )
-from symphony_doctor.internal_api import UNFINISHED_COPY, ChangeOwner, aside_base
+from symphony_doctor.internal_api import UNFINISHED_COPY, ChangeOwner, backup_base_path
 
 from .procedures import discard, step
 
@@ -56,7 +56,9 @@ def account_keys(node: Node) -> set[str]:
     return {file.account for file in node.account_files.value} if isinstance(node.account_files, Seen) else set()
 
 
-def copy_accounts(heading: str, source: Node, target: Node, *, kept: Aside | None = None) -> tuple[AnyStep, ...]:
+def copy_accounts(
+    heading: str, source: Node, target: Node, *, kept: BackupLocation | None = None
+) -> tuple[AnyStep, ...]:
     """Return the commands that give a stopped node the account JWTs of another; nothing if that has none.
 
     If ``kept`` is a backup path, the target's present JWTs are first moved there.
@@ -77,18 +79,18 @@ def store_of(node: Node) -> str:
 
 def beside_store(node: Node, store: str) -> str:
     """Return the directory that receives files moved out of ``store``, the jetstream directory of a node."""
-    return parent(aside_base(node, store))
+    return parent(backup_base_path(node, store))
 
 
-def part_aside(node: Node, label: str) -> Aside:
+def part_backup_path(node: Node, label: str) -> BackupLocation:
     """Return the backup path for a directory that is moved out of a node's store. ``label`` is part of its name."""
-    return Aside(f"{aside_base(node, store_of(node))}.{label}")
+    return BackupLocation(f"{backup_base_path(node, store_of(node))}.{label}")
 
 
-def store_aside(node: Node) -> Aside:
+def store_backup_path(node: Node) -> BackupLocation:
     """Return the backup directory for a node's former store. Like a store_dir, it contains jetstream/."""
-    base = aside_base(node, store_of(node))
-    return Aside(f"{storage_of(node)}/storage" if base == store_of(node) else base)
+    base = backup_base_path(node, store_of(node))
+    return BackupLocation(f"{storage_of(node)}/storage" if base == store_of(node) else base)
 
 
 def move_store_aside(node: Node, discards: Discard | None) -> MoveAside:
@@ -96,7 +98,7 @@ def move_store_aside(node: Node, discards: Discard | None) -> MoveAside:
 
     ``discards`` are its streams that the procedure does not bring back.
     """
-    destination = replace(store_aside(node), below="/jetstream")
+    destination = replace(store_backup_path(node), below="/jetstream")
     return MoveAside(store_of(node), destination, node=node.name, discards=discards)
 
 
@@ -107,7 +109,7 @@ def marker_of(node: Node) -> str:
 
 def move_marker_aside(node: Node) -> MoveAside:
     """Return the step that lets a node with the marker of an unfinished copy start again."""
-    return MoveAside(marker_of(node), Aside(marker_of(node)), node=node.name)
+    return MoveAside(marker_of(node), BackupLocation(marker_of(node)), node=node.name)
 
 
 def stream_directories(*keys: StreamKey) -> tuple[str, ...]:
@@ -144,7 +146,7 @@ def replaced_by(source: Node, target: Node) -> Discard:
 
 
 def copy_directory(
-    source: Node, target: Node, source_path: str, target_path: str, *, kept: Aside | None
+    source: Node, target: Node, source_path: str, target_path: str, *, kept: BackupLocation | None
 ) -> Iterator[AnyStep]:
     """Yield the steps that copy a directory of one node to another.
 

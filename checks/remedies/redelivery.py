@@ -6,7 +6,7 @@ from msgspec.structs import replace
 from symphony_doctor.api import Cluster, Iterator, Nats, Remedy, Risk, Seen
 from symphony_doctor.internal_api import retention
 
-from ..common.consumers import Reader, consumer_info
+from ..common.consumers import ConsumerReading, consumer_info
 from ..common.wording import login
 from .commands import nats, option
 from .recreating import recreate_consumer
@@ -16,7 +16,7 @@ _RESET_API_LEVEL = 4
 """The lowest API level at which a server can reset a consumer (2.14)."""
 
 
-def deliver_again(cluster: Cluster, reader: Reader, *preconditions: str) -> Iterator[Remedy]:
+def deliver_again(cluster: Cluster, reader: ConsumerReading, *preconditions: str) -> Iterator[Remedy]:
     """Yield alternative remedies that deliver the messages of a consumer again, from the first one of its stream.
 
     Each is offered if it can work, in this order: reset the consumer, recreate it, add a second one. ``reader`` has the
@@ -69,7 +69,7 @@ def deliver_again(cluster: Cluster, reader: Reader, *preconditions: str) -> Iter
         )
 
 
-def _reset_command(reader: Reader) -> Nats:
+def _reset_command(reader: ConsumerReading) -> Nats:
     """Return the command that resets a consumer to the first message of its stream."""
     consumer = reader.consumer
     options = ("--sequence", str(max(1, reader.state.first_sequence)), "-f")
@@ -77,7 +77,7 @@ def _reset_command(reader: Reader) -> Nats:
     return replace(command, version="0.4.0")
 
 
-def _second_consumer_command(reader: Reader) -> Nats:
+def _second_consumer_command(reader: ConsumerReading) -> Nats:
     """Return the command that adds a pull consumer with the same filters, which starts at the first message."""
     consumer = reader.consumer
     options = ["--pull", "--deliver", "all", "--ack", "explicit", "--defaults"]

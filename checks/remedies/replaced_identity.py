@@ -8,7 +8,7 @@ from itertools import chain
 from msgspec.structs import replace
 from symphony_doctor.api import (
     AnyStep,
-    Aside,
+    BackupLocation,
     BackupSummary,
     Cluster,
     Edit,
@@ -33,7 +33,7 @@ from symphony_doctor.internal_api import (
 
 from ..common.unread import read_first
 from ..common.wording import listing, verb
-from .paths import account_keys, accounts_of, part_aside, store_of
+from .paths import account_keys, accounts_of, part_backup_path, store_of
 from .procedures import name_or_count, step, while_stopped
 
 _IDENTITY_PARTS = {
@@ -200,7 +200,7 @@ def _rename_account_directory(node: Node, old_account: str, new_account: str) ->
     """Yield the steps that rename an account's directory in a store. A directory of the new name is moved aside."""
     store = store_of(node)
     if isinstance(node.store, Seen) and new_account in node.store.value.accounts:
-        yield MoveAside(f"{store}/{new_account}", part_aside(node, new_account))
+        yield MoveAside(f"{store}/{new_account}", part_backup_path(node, new_account))
     yield Move(f"{store}/{old_account}", f"{store}/{new_account}")
 
 
@@ -231,7 +231,7 @@ def _move_foreign_accounts(node: Node, identity: DataIdentity) -> Iterator[MoveA
     stored_accounts = node.store.value.accounts if isinstance(node.store, Seen) else ()
     for account in filter(is_account_key, identity.foreign_accounts(node)):
         if account in stored_accounts:
-            yield MoveAside(f"{store_of(node)}/{account}", part_aside(node, account))
+            yield MoveAside(f"{store_of(node)}/{account}", part_backup_path(node, account))
         if account in account_keys(node):
             jwt_file = f"{accounts_of(node)}/{account}.jwt"
-            yield MoveAside(jwt_file, Aside(jwt_file))
+            yield MoveAside(jwt_file, BackupLocation(jwt_file))

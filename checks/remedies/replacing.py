@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from symphony_doctor.api import (
     AnyStep,
-    Aside,
+    BackupLocation,
     Cluster,
-    Copies,
+    ClusterReplicas,
     CopyConfiguration,
     CopyFiles,
     Iterable,
@@ -39,10 +39,10 @@ from .paths import (
     copy_store,
     move_marker_aside,
     parent,
-    part_aside,
+    part_backup_path,
     replaced_by,
     storage_of,
-    store_aside,
+    store_backup_path,
     stream_directories,
 )
 from .procedures import step, stored_replicated_streams, while_stopped
@@ -122,7 +122,7 @@ def _copy_data(cluster: Cluster, source: Node, target: Node) -> Iterator[AnyStep
     yield from _keep_streams(cluster, target, source.name)
     has_only_some_jwts = account_keys(target) < account_keys(source)
     if has_only_some_jwts and (awaits_copy(target) or not held_streams(target)):
-        backup_path = Aside(accounts_of(target)) if isinstance(target.account_files, Seen) else None
+        backup_path = BackupLocation(accounts_of(target)) if isinstance(target.account_files, Seen) else None
         yield from copy_accounts(f"2. Copy the account JWTs to {target.name}", source, target, kept=backup_path)
 
 
@@ -136,7 +136,7 @@ def _keep_streams(cluster: Cluster, node: Node, source: str) -> Iterator[AnyStep
     source_node = cluster.node(source)
     if source_node is None:
         return
-    backup_by_stream: dict[StreamKey, str | Aside] = dict.fromkeys(held_streams(node), store_aside(node))
+    backup_by_stream: dict[StreamKey, str | BackupLocation] = dict.fromkeys(held_streams(node), store_backup_path(node))
     earlier_backup = node.store.value.replaced if isinstance(node.store, Seen) else None
     if earlier_backup is not None:
         for position in earlier_backup.streams:
@@ -153,7 +153,7 @@ def can_replace_others(cluster: Cluster, name: str) -> bool:
     """Return whether the store of a node is known to have all messages of the replicated streams of all others."""
     source = node_of(cluster, name)
     discards = (replaced_by(source, node) for node in cluster.nodes if node is not source)
-    return has_all_replicated_streams(cluster, name) and Copies(cluster).cost(discards).is_free
+    return has_all_replicated_streams(cluster, name) and ClusterReplicas(cluster).cost(discards).is_free
 
 
 def copy_meta_state(source: Node, targets: Iterable[Node]) -> Remedy:
@@ -166,7 +166,7 @@ def copy_meta_state(source: Node, targets: Iterable[Node]) -> Remedy:
     commands = [*step(f"1. Stop {source.name}, because the other nodes are down", STOP, node=source.name)]
     for node in target_nodes:
         # keep the damaged state outside _js_, because a server takes each directory there for a Raft group
-        damaged_state_path = part_aside(node, "damaged-meta-group")
+        damaged_state_path = part_backup_path(node, "damaged-meta-group")
         commands += step(
             f"2. Copy the state of the meta group to {node.name}",
             *copy_directory(source, node, _meta_directory(source), _meta_directory(node), kept=damaged_state_path),
@@ -207,7 +207,7 @@ def form_again(nodes: Iterable[Node]) -> Remedy:
         commands += step(
             "2. List every other node once in cluster.routes, and move the empty state of the meta group aside",
             edit_file("nats.config"),
-            MoveAside(raft_directory, part_aside(node, "former-meta-group")),
+            MoveAside(raft_directory, part_backup_path(node, "former-meta-group")),
             node=node.name,
         )
     steps = while_stopped((node.name for node in readable_nodes), *commands, stop="all nodes", start="all nodes")

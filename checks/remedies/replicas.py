@@ -5,9 +5,9 @@ from __future__ import annotations
 from msgspec.structs import replace
 from symphony_doctor.api import (
     AnyStep,
-    Aside,
+    BackupLocation,
     Cluster,
-    Copies,
+    ClusterReplicas,
     Discard,
     Goal,
     Iterable,
@@ -16,11 +16,11 @@ from symphony_doctor.api import (
     Node,
     Pause,
     Remedy,
+    ReplicaChoice,
     Risk,
     Seen,
     Stream,
     StreamKey,
-    Vote,
     Wait,
     on_each,
     quorum_of,
@@ -28,7 +28,7 @@ from symphony_doctor.api import (
 )
 from symphony_doctor.internal_api import Blocker, namespace_of, retention, with_blocker
 
-from ..common.wording import account_words, listing, verb
+from ..common.wording import account_text, listing, verb
 from .commands import (
     START,
     STOP,
@@ -141,13 +141,13 @@ def fetch_again(cluster: Cluster, node: Node, streams: Iterable[Stream]) -> Reme
     destination = f"{beside_store(node, store)}/diverged"
     move_logs = MoveAside(
         f"{store}/{node.system_account.get()}/_js_",
-        Aside(destination, "/_js_"),
+        BackupLocation(destination, "/_js_"),
         discards=_discard_replicas(cluster, node),
     )
     move_copies = (
         MoveAside(
             f"{store}/{stream.account}/streams/{stream.name}",
-            Aside(destination, f"/{stream.name}-{stream.account[:8]}"),
+            BackupLocation(destination, f"/{stream.name}-{stream.account[:8]}"),
         )
         for stream in diverged_streams
     )
@@ -192,7 +192,7 @@ def refill(cluster: Cluster, stream: Stream, source: Node | None = None) -> Reme
     )
 
 
-def rebuild(cluster: Cluster, copies: Copies, node: Node, votes: list[Vote]) -> tuple[Remedy, ...]:
+def rebuild(cluster: Cluster, copies: ClusterReplicas, node: Node, votes: list[ReplicaChoice]) -> tuple[Remedy, ...]:
     """Return the next remedies for a node with diverged replicas; nothing if no repair is possible now.
 
     ``copies`` compares the replicas of all streams. For each diverged stream, ``votes`` says which replicas to keep.
@@ -217,7 +217,7 @@ def rebuild(cluster: Cluster, copies: Copies, node: Node, votes: list[Vote]) -> 
     return tuple(refill(cluster, stream) for stream in streams[:_MAX_REMEDIES])
 
 
-def _can_fetch_safely(cluster: Cluster, copies: Copies, node: Node, votes: list[Vote]) -> bool:
+def _can_fetch_safely(cluster: Cluster, copies: ClusterReplicas, node: Node, votes: list[ReplicaChoice]) -> bool:
     """Tell whether a node can discard its replicas and fetch good ones from the leaders, without losing messages.
 
     ``votes`` has a replica choice for each diverged stream, in which ``odd`` are the diverged replicas. ``copies``
@@ -233,7 +233,7 @@ def _can_fetch_safely(cluster: Cluster, copies: Copies, node: Node, votes: list[
     return _can_fetch(cluster, node) and _can_discard_raft_logs(cluster, copies, node, streams)
 
 
-def _can_discard_raft_logs(cluster: Cluster, copies: Copies, node: Node, diverged: list[Stream]) -> bool:
+def _can_discard_raft_logs(cluster: Cluster, copies: ClusterReplicas, node: Node, diverged: list[Stream]) -> bool:
     """Tell whether discarding the Raft logs of a node endangers only the ``diverged`` streams.
 
     ``copies`` compares the replicas of all streams. It reports a conflict if a discarded one has messages that would be
@@ -244,7 +244,7 @@ def _can_discard_raft_logs(cluster: Cluster, copies: Copies, node: Node, diverge
     return all((conflict.stream.account, conflict.stream.name) in diverged_keys for conflict in cost.conflicts)
 
 
-def _move_leaders(cluster: Cluster, choices: list[Vote]) -> Iterator[Remedy]:
+def _move_leaders(cluster: Cluster, choices: list[ReplicaChoice]) -> Iterator[Remedy]:
     """Yield a remedy for each diverged stream that makes a replica with the right messages its leader.
 
     That is the first current one among the replicas that its choice keeps. A stream without one is skipped.
@@ -265,7 +265,7 @@ def _lead(cluster: Cluster, stream: Stream, node: Node) -> Remedy:
     """
     return Remedy(
         f"Make {node.name} the leader of {stream.name}, with credentials of account "
-        f"{account_words(cluster, stream.account)}",
+        f"{account_text(cluster, stream.account)}",
         (_step_down(stream, node.peer_name),),
         Risk.DISRUPTIVE,
         action="stream.move-leader",

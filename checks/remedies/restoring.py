@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 from symphony_doctor.api import AnyStep, Cluster, Doctor, Remedy, Risk, Seen, StreamBackup, StreamKey, path_argument
 
-from ..common.wording import listing, time_words, verb
+from ..common.wording import listing, time_text, verb
 from .commands import option
 from .procedures import step
 
@@ -62,7 +62,7 @@ def _describe_backups(backups: Iterable[StreamBackup]) -> str:
     """Name the source of a restore for a title: by its time if all streams come from the same backup."""
     backup_times = {backup.started_at for backup in backups}
     if len(backup_times) == 1:
-        return f"the backup of {time_words(*backup_times)}"
+        return f"the backup of {time_text(*backup_times)}"
     return "the newest backups that have them"
 
 

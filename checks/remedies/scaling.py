@@ -10,18 +10,18 @@ from symphony_doctor.api import (
     Cluster,
     Discard,
     Need,
+    PreflightVerdict,
     Remedy,
     Risk,
     Shortage,
     Stream,
     StreamConfig,
     StreamKey,
-    Verdict,
     plural,
 )
 from symphony_doctor.internal_api import ScaleStream, edit_stream, is_single_by_rule
 
-from ..common.wording import account_words
+from ..common.wording import account_text
 from .procedures import step
 
 
@@ -85,11 +85,11 @@ def missing_tier(cluster: Cluster, stream: Stream, replicas: int) -> Need | None
     is_untiered = not tiers or 0 in tiers
     if is_untiered or replicas in tiers:
         return None
-    sentence = f"Account {account_words(cluster, stream.account)} needs the tier R{replicas} in its JWT"
+    sentence = f"Account {account_text(cluster, stream.account)} needs the tier R{replicas} in its JWT"
     return Need(Shortage.TIER, stream.account, sentence)
 
 
-def _shortages(verdict: Verdict) -> list[str]:
+def _shortages(verdict: PreflightVerdict) -> list[str]:
     """Return a sentence for each known reason why new replicas do not fit.
 
     A shortage of nodes is omitted, because the checks report nodes that are down separately.
@@ -97,7 +97,7 @@ def _shortages(verdict: Verdict) -> list[str]:
     return [need.sentence for need in verdict.needs if need.shortage not in {Shortage.UNKNOWN, Shortage.NODES}]
 
 
-def _if_it_fits(remedy: Remedy, goal: str, verdict: Verdict) -> Remedy:
+def _if_it_fits(remedy: Remedy, goal: str, verdict: PreflightVerdict) -> Remedy:
     """Return a scaling ``remedy`` unchanged if ``verdict`` proves that the servers and the account have room for it.
 
     Otherwise drop its printed commands, and say what must come first. ``goal`` is the phrase for the scaling in the
@@ -114,13 +114,13 @@ def _if_it_fits(remedy: Remedy, goal: str, verdict: Verdict) -> Remedy:
 def _to_replicas(cluster: Cluster, stream: Stream, replicas: int) -> tuple[Remedy, str]:
     """Return the remedy that scales a stream, and the beginning of its title."""
     goal = f"Scale to {plural(replicas, 'replica')}"
-    title = f"{goal}, with credentials of account {account_words(cluster, stream.account)}"
+    title = f"{goal}, with credentials of account {account_text(cluster, stream.account)}"
     scaling = scale(stream, stream.config.num_replicas, replicas, goal)
     parameters = (("account", stream.account), ("replicas", str(replicas)), ("stream", stream.name))
     return Remedy(title, (scaling,), Risk.SAFE, action="stream.set-replicas", parameters=parameters), goal
 
 
-def set_replicas(cluster: Cluster, stream: Stream, verdict: Verdict) -> Remedy:
+def set_replicas(cluster: Cluster, stream: Stream, verdict: PreflightVerdict) -> Remedy:
     """Return the remedy that scales a stream to the number of replicas that the preflight ``verdict`` is about.
 
     Unless the verdict proves that the replicas fit, the remedy has no commands to run by hand.
@@ -129,7 +129,7 @@ def set_replicas(cluster: Cluster, stream: Stream, verdict: Verdict) -> Remedy:
     return _if_it_fits(remedy, goal, verdict)
 
 
-def add_missing_replicas(cluster: Cluster, stream: Stream, current_replicas: int, verdict: Verdict) -> Remedy:
+def add_missing_replicas(cluster: Cluster, stream: Stream, current_replicas: int, verdict: PreflightVerdict) -> Remedy:
     """Return the remedy that scales a stream down to the replicas that exist, and back to the configured number.
 
     Servers place new replicas only when the number grows. Unless the preflight ``verdict`` proves that they fit, the
@@ -137,7 +137,7 @@ def add_missing_replicas(cluster: Cluster, stream: Stream, current_replicas: int
     """
     goal = f"Scale to the replicas that exist, then back to {stream.config.num_replicas}"
     remedy = Remedy(
-        f"{goal}, with credentials of account {account_words(cluster, stream.account)}",
+        f"{goal}, with credentials of account {account_text(cluster, stream.account)}",
         scale_down_and_back(stream, current_replicas, current_replicas, goal),
         Risk.SAFE,
         action="stream.add-missing-replicas",
@@ -149,7 +149,7 @@ def add_missing_replicas(cluster: Cluster, stream: Stream, current_replicas: int
     return _if_it_fits(remedy, goal, verdict)
 
 
-def fewer_replicas(cluster: Cluster, stream: Stream, verdict: Verdict) -> Remedy:
+def fewer_replicas(cluster: Cluster, stream: Stream, verdict: PreflightVerdict) -> Remedy:
     """Return the remedy that scales a stream down, which the operator must choose.
 
     The preflight ``verdict`` has the new number of replicas. An account can have separate limits for each number. If
@@ -167,7 +167,7 @@ def resubmit(cluster: Cluster, stream: Stream) -> Remedy:
     # only `kv edit` can do it by hand: `stream edit` sends nothing if it sees no difference
     commands = [command] if command.words[0] == "kv" else []
     return Remedy(
-        f"Reapply the stream configuration, with credentials of account {account_words(cluster, stream.account)}",
+        f"Reapply the stream configuration, with credentials of account {account_text(cluster, stream.account)}",
         tuple(commands),
         Risk.SAFE,
         action="stream.resubmit",

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from symphony_doctor.api import Aside, Cluster, MoveAside, Node, Remedy, Risk, Seen, SettingChange, StreamKey
+from symphony_doctor.api import BackupLocation, Cluster, MoveAside, Node, Remedy, Risk, Seen, SettingChange, StreamKey
 from symphony_doctor.internal_api import SECOND_COPIES
 
 from ..common.unread import find_out
@@ -40,7 +40,7 @@ def rename_keeping_copies(cluster: Cluster, node: Node, server_name: str, stream
     moves = []
     for stream in streams:
         directory = f"/{stream.account}/streams/{stream.name}"
-        moves.append(MoveAside(store + directory, Aside(destination, directory)))
+        moves.append(MoveAside(store + directory, BackupLocation(destination, directory)))
     copy_or_copies = verb(len(streams), "copy", "copies")
     configured_name = node.nats_config.value.server_name if isinstance(node.nats_config, Seen) else None
     # the wrong name can come from a unit or a file that is corrected already

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator
 from msgspec.structs import replace
 from symphony_doctor.api import (
     AnyStep,
-    Aside,
+    BackupLocation,
     ByHand,
     Cluster,
     FatalLine,
@@ -31,7 +31,8 @@ from symphony_doctor.api import (
 from symphony_doctor.internal_api import (
     Resume,
     StoreDamages,
-    aside_base,
+    backup_base_path,
+    blocking_unit_fault,
     change_owner_like,
     denied_data,
     dropped_pods,
@@ -44,7 +45,6 @@ from symphony_doctor.internal_api import (
     refused_system_account,
     runs_without_server,
     store_sharers,
-    unit_obstacle,
 )
 
 from ..common.failure_causes import fatal_line
@@ -126,7 +126,7 @@ def _needs_repair_before_start(cluster: Cluster, node: Node) -> bool:
     return bool(
         cannot_start(node)
         or denied_data(node)
-        or unit_obstacle(cluster, node)
+        or blocking_unit_fault(cluster, node)
         or refused_system_account(node)
         or store_sharers(node, cluster.nodes)
     )
@@ -345,7 +345,7 @@ def _store_preparation(node: Node, fatal: FatalLine) -> _Preparation:
             meta = f"{store}/{node.system_account.value}/_js_/_meta_"
             return (
                 f"Move the damaged meta group state on {name} aside",
-                (MoveAside(meta, Aside(f"{aside_base(node, store)}.damaged-meta-group")),),
+                (MoveAside(meta, BackupLocation(f"{backup_base_path(node, store)}.damaged-meta-group")),),
             )
         case FatalReason.ENCRYPTION:
             return (

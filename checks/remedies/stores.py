@@ -7,7 +7,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 from symphony_doctor.api import (
     AnyStep,
-    Aside,
+    BackupLocation,
     Cluster,
     CopyFiles,
     Discard,
@@ -39,7 +39,7 @@ from .commands import (
     WAIT,
     edit_file,
 )
-from .paths import parent, storage_of, store_aside
+from .paths import parent, storage_of, store_backup_path
 from .procedures import discard, discard_store, name_or_count, step, while_stopped
 
 
@@ -109,7 +109,7 @@ def replace_former_store(name: str, used_store: str, former_store: str, store_di
         _change_one_node(
             f"Move the store of {name}",
             name,
-            MoveAside(former_store, Aside(former_store)),
+            MoveAside(former_store, BackupLocation(former_store)),
             Move(used_store, former_store),
             edit,
         ),
@@ -208,9 +208,9 @@ def mount_volume(cluster: Cluster, places: Mapping[str, tuple[str, str]]) -> Rem
     for name in names:
         mount, store = places[name]
         mounting = (
-            MoveAside(store, Aside(mount), discards=discard_store(cluster, name)),
+            MoveAside(store, BackupLocation(mount), discards=discard_store(cluster, name)),
             Run(("mount", NodePath(mount)), as_root=True),
-            copy_if_absent(Aside(mount), store),
+            copy_if_absent(BackupLocation(mount), store),
         )
         if is_minority:
             commands += _change_one_node(f"Mount the disk of {name}", name, *mounting)
@@ -240,7 +240,7 @@ def put_back_single_copies(cluster: Cluster, former_stores: Mapping[str, FormerS
         for key in former_store.streams:
             stream_path = f"/{key.account}/streams/{key.name}"
             path_in_use = f"{storage_of(node)}/jetstream{stream_path}"
-            backup_path = replace(store_aside(node), below=stream_path)
+            backup_path = replace(store_backup_path(node), below=stream_path)
             changes.append(MoveAside(path_in_use, backup_path, discards=discard(node, (key,))))
             changes.append(CopyFiles(former_store.path + stream_path, to=name, target=path_in_use))
         commands += _change_one_node(f"Put the streams of {name} back while it is stopped", name, *changes)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 from symphony_doctor.api import (
     AnyStep,
-    Aside,
+    BackupLocation,
     Cluster,
     CopyFiles,
     Inspect,
@@ -28,8 +28,8 @@ from symphony_doctor.internal_api import (
     MoveTorn,
     OnlyCopy,
     VanishedStores,
-    aside_base,
-    is_store_fixed,
+    backup_base_path,
+    is_store_link_or_mount,
     reported_streams,
     timing,
     with_precondition,
@@ -144,7 +144,7 @@ def _staging_path(node: Node) -> str:
 
     A link or a mount point is filled directly, because the disk beside it may have no room.
     """
-    return store_of(node) if is_store_fixed(node) else f"{store_of(node)}.new"
+    return store_of(node) if is_store_link_or_mount(node) else f"{store_of(node)}.new"
 
 
 def _mount_point(node: Node) -> str:
@@ -195,8 +195,8 @@ def _move_remains_aside(node: Node) -> MoveTorn:
 
     jetstream/ has the files that the server wrote since. jetstream.new/ is a copy from an interrupted repair.
     """
-    backup_path = Aside(aside_base(node, store_of(node)))
-    if is_store_fixed(node):
+    backup_path = BackupLocation(backup_base_path(node, store_of(node)))
+    if is_store_link_or_mount(node):
         # a link or a mount point stays, and only the directories of the accounts leave it
         accounts = account_keys(node) | {stream.account for stream in reported_streams(node)}
         if isinstance(node.system_account, Seen):
@@ -231,7 +231,7 @@ def _restart_with_copy(vanished: VanishedStores, source: Node, losses: list[str]
         steps += step(f"2. Copy the store to {node.name}", *_copy_store(source, node))
     # The copies go to a staging path, and are renamed only when all exist. If some nodes had their copy and others
     # started empty, those could drop the messages of interest streams.
-    staged = [node for node in vanished.nodes if not is_store_fixed(node)]
+    staged = [node for node in vanished.nodes if not is_store_link_or_mount(node)]
     renames = [Move(_staging_path(node), store_of(node), node=node.name) for node in staged]
     if renames:
         steps += step("3. Only if all copies succeeded: put them in place", *renames)

@@ -9,6 +9,7 @@ from symphony_doctor.api import (
     AnyStep,
     Cluster,
     EvidenceEntry,
+    EvidenceState,
     Finding,
     Gap,
     Iterator,
@@ -20,7 +21,6 @@ from symphony_doctor.api import (
     RequestEffect,
     Seen,
     Severity,
-    State,
     Subject,
     check,
 )
@@ -33,7 +33,9 @@ from ..common.wording import listing
 from ..remedies.commands import restart
 from ..remedies.network import dial_failure, port_probes
 
-_STARTING_OR_STOPPING = frozenset({State.CONTRADICTORY, State.TIMED_OUT, State.UNREACHABLE, State.INTERRUPTED})
+_STARTING_OR_STOPPING = frozenset(
+    {EvidenceState.CONTRADICTORY, EvidenceState.TIMED_OUT, EvidenceState.UNREACHABLE, EvidenceState.INTERRUPTED}
+)
 
 
 @check(

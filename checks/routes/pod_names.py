@@ -43,7 +43,7 @@ from symphony_doctor.internal_api import (
 from ..common.pods import OF_MISSING_ROUTES, needs_quorum, place_of, unknown_stateful_sets
 from ..common.route_targets import all_configured_routes, are_connected
 from ..common.wording import listing, verb
-from ..remedies.charts import change_object, change_probes, json_word, patch_words
+from ..remedies.charts import change_object, change_probes, json_argument, patch_arguments
 from ..remedies.commands import edit
 
 _OF_DEADLOCK = (*OF_MISSING_ROUTES, "QU001", "QU002", "QU004", "K8013")
@@ -113,7 +113,7 @@ def _hidden_pods_findings(cluster: Cluster, stateful_set: StatefulSet, probe: Pr
     hides_unready_pods = service.value.is_headless and not service.value.publishes_unready_pods
     if hides_unready_pods and _uses_service(cluster, stateful_set):
         name = stateful_set.service_name
-        patch = patch_words("service", name, {"publishNotReadyAddresses": True})
+        patch = patch_arguments("service", name, {"publishNotReadyAddresses": True})
         yield _deadlock(
             cluster,
             subject=Subject("cluster", f"Service {name}"),
@@ -372,7 +372,7 @@ def _no_names_finding(cluster: Cluster, stateful_set: StatefulSet, where: str, *
 def _correct_selector(stateful_set: StatefulSet) -> Remedy:
     # a merge would keep the wrong labels
     patch = [{"op": "add", "path": "/spec/selector", "value": dict(stateful_set.selector)}]
-    arguments = ("patch", f"service/{stateful_set.service_name}", "--type=json", "-p", json_word(patch))
+    arguments = ("patch", f"service/{stateful_set.service_name}", "--type=json", "-p", json_argument(patch))
     return change_object("Give the Service the selector of the StatefulSet", stateful_set.namespace, *arguments)
 
 
@@ -385,5 +385,5 @@ def _create_service(stateful_set: StatefulSet) -> Remedy:
     )
     # kubectl gives a new Service the selector app=NAME
     specification = {"selector": {"app": None, **dict(stateful_set.selector)}, "publishNotReadyAddresses": True}
-    selection = change_object("", namespace, *patch_words("service", name, specification))
+    selection = change_object("", namespace, *patch_arguments("service", name, specification))
     return replace(creation, commands=(*creation.commands, *selection.commands))

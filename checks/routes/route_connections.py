@@ -17,8 +17,8 @@ from symphony_doctor.api import (
     Severity,
     Subject,
     check,
+    format_size,
     plural,
-    size_words,
 )
 from symphony_doctor.internal_api import gaps_of, items_of, node_finding, node_of, require, timing
 
@@ -26,7 +26,7 @@ from ..common.causes import DIVIDED, ISOLATED, SLOW_SERVER, on_same_node
 from ..common.route_pools import RouteEnd, counted_routes, expected_connections, lacks_connections, route_ends
 from ..common.route_targets import connections_of
 from ..common.samples import earlier_sample, seconds_between
-from ..common.wording import account_words, listing
+from ..common.wording import account_text, listing
 from ..remedies.commands import report, restart
 from ..remedies.network import pings, port_probes
 
@@ -87,7 +87,7 @@ def _incomplete_pool_finding(cluster: Cluster, pair: tuple[RouteEnd, RouteEnd]) 
     if pair[0].server.system_account in unrouted_accounts:
         detail = "The connection of the system account is missing, so streams do not replicate between these nodes."
     elif unrouted_accounts:
-        names = listing(account_words(cluster, account) for account in unrouted_accounts)
+        names = listing(account_text(cluster, account) for account in unrouted_accounts)
         detail = f"Messages of {names} between these nodes will be dropped without an error."
     else:
         detail = (
@@ -240,7 +240,7 @@ def _is_persistent(cluster: Cluster, end: RouteEnd, now: RouteConnection, min_by
 def _backlog_finding(cluster: Cluster, source: str, target: str, size: int, max_bytes: int) -> Finding:
     """Return the finding for a route on which ``size`` bytes wait to be sent from ``source`` to ``target``."""
     return node_finding(
-        title=f"The route from {source} to {target} has a backlog of {size_words(size, is_short=True)}",
+        title=f"The route from {source} to {target} has a backlog of {format_size(size, is_short=True)}",
         detail=f"Messages reach {target} seconds late. They will be dropped if the server closes the route.",
         subject=Subject("route", f"{source} -> {target}"),
         nodes=(source, target),

@@ -27,9 +27,9 @@ from symphony_doctor.internal_api import is_refused_login, node_finding, node_of
 
 from ..common.causes import on_same_node
 from ..common.ongoing_complaints import complaints_of_missing_routes, current_logs, ongoing_complaints
-from ..common.route_targets import are_connected, is_connected, nodes_apart
+from ..common.route_targets import are_connected, disconnected_nodes, is_connected
 from ..common.unread import find_out, if_outvoted, unread
-from ..common.wording import Settings, comparable_secrets, differing, listing, model_of, verb
+from ..common.wording import Settings, comparable_secrets, differing, listing, node_to_copy_from, verb
 from ..remedies.commands import edit
 
 _SECRETS = frozenset({"user", "username", "password", "pass", "token"})
@@ -133,7 +133,7 @@ def _difference_finding(
     ``refusals`` are the log lines of refused logins. Without any, the finding predicts them.
     """
     # the node to copy from: one of the largest group, or None in a tie
-    model = model_of(difference.groups)
+    model = node_to_copy_from(difference.groups)
     nodes = differing(difference.groups)
     expected = f"{difference.place} as on {model}" if model else f"the same {difference.place} on all nodes"
     evidence = []
@@ -161,7 +161,7 @@ def _findings_from_logs(cluster: Cluster) -> Iterator[Finding]:
     refusals = [complaint for complaint in complaints_of_missing_routes(cluster) if is_refused_login(complaint.event)]
     logging_nodes = sorted({refusal.node for refusal in refusals})
     # both ends of each configured route from these nodes that is not open
-    disconnected = nodes_apart(cluster, logging_nodes)
+    disconnected = disconnected_nodes(cluster, logging_nodes)
     if not disconnected:
         return
     nodes = _isolated_among(cluster, disconnected) or disconnected

@@ -13,6 +13,7 @@ from symphony_doctor.api import (
     ConfiguredRoute,
     DamagedFiles,
     EvidenceEntry,
+    EvidenceState,
     Finding,
     Gap,
     Iterator,
@@ -25,7 +26,6 @@ from symphony_doctor.api import (
     Seen,
     SettingChange,
     Severity,
-    State,
     Subject,
     check,
     is_address,
@@ -56,7 +56,7 @@ from ..remedies.commands import edit, probe_address, restart, set_key
 from ..remedies.routes import correct_route
 from ..remedies.starting import bring_up
 
-_INCONCLUSIVE_STATES = frozenset({State.INTERRUPTED, State.CONTRADICTORY})
+_INCONCLUSIVE_STATES = frozenset({EvidenceState.INTERRUPTED, EvidenceState.CONTRADICTORY})
 
 
 @check(
@@ -397,7 +397,7 @@ def _judge_route(
         return None  # the address responds
     if _has_other_finding(cluster, node, route, loopback_nodes):
         return None  # another finding reports that the target listens only on loopback, or has a new address
-    if probe.state is State.NOT_ASKED:
+    if probe.state is EvidenceState.NOT_ASKED:
         return Gap(node.name, probe)
     if not _is_needed_and_broken(cluster, node, route):
         return None  # the servers are connected, so only the doctor cannot reach the address
@@ -599,6 +599,7 @@ def _is_overloaded(cluster: Cluster, route: ConfiguredRoute, probe: Missing) -> 
         probe.reason is Reason.NO_RESPONSE
         and bool(targets)
         and all(
-            node.is_up and isinstance(node.routes, Missing) and node.routes.state is State.TIMED_OUT for node in targets
+            node.is_up and isinstance(node.routes, Missing) and node.routes.state is EvidenceState.TIMED_OUT
+            for node in targets
         )
     )

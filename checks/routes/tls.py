@@ -50,7 +50,7 @@ from ..common.causes import of_same_subject, on_same_node
 from ..common.chains import by_issuer, chain_finding, nodes_of
 from ..common.handshakes import handshake_cause
 from ..common.ongoing_complaints import complaints_of_missing_routes
-from ..common.route_targets import host_of, is_connected, nodes_apart
+from ..common.route_targets import disconnected_nodes, host_of, is_connected
 from ..common.trust import renew, validity
 from ..common.unread import find_out, read_first
 from ..common.wording import listing, side_by_side, verb
@@ -157,7 +157,7 @@ def _findings_from_logs(cluster: Cluster) -> Iterator[Finding]:
     cause, complaints = cause_and_complaints
     logging_nodes = {complaint.node for complaint in complaints}
     # report only if a route of the nodes that log the failure is still not open
-    if disconnected := nodes_apart(cluster, logging_nodes):
+    if disconnected := disconnected_nodes(cluster, logging_nodes):
         peers = listing(sorted({complaint.event.peer for complaint in complaints}))
         yield node_finding(
             title=f"Routes fail because {cause.words}",

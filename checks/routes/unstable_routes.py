@@ -29,7 +29,7 @@ from symphony_doctor.internal_api import ROUTE_ENDED, items_of, last_start, node
 from ..common.causes import SLOW_SERVER, anywhere, on_same_node
 from ..common.ongoing_complaints import AFTER_START, events_of, logged_lines, recent_events
 from ..common.route_targets import host_of, targets_of
-from ..common.wording import by_server_name, listing, minute_words
+from ..common.wording import by_server_name, listing, minute_text
 from ..remedies.commands import LIST_SERVERS
 from ..remedies.network import pings
 
@@ -208,7 +208,7 @@ def _unstable_routes_finding(
     events = list(chain.from_iterable(losses_by_pair.values()))
     worst = max((event for _, event in events), key=lambda event: event.count)
     return node_finding(
-        title=f"{routes} broke {worst.count} times in {minute_words(worst.lasted or 0.0)}",
+        title=f"{routes} broke {worst.count} times in {minute_text(worst.lasted or 0.0)}",
         detail="Each time, streams can lose their leaders, and clients wait.",
         subject=Subject("route", " ".join(names)),
         nodes=(name for name in names if cluster.node(name) is not None),

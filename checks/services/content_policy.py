@@ -11,6 +11,7 @@ from symphony_doctor.api import (
     Cluster,
     ContentPolicy,
     EvidenceEntry,
+    EvidenceState,
     Finding,
     Forwarding,
     Gap,
@@ -26,13 +27,12 @@ from symphony_doctor.api import (
     Seen,
     Service,
     Severity,
-    State,
     Subject,
     check,
 )
 from symphony_doctor.internal_api import by_key, cluster_finding
 
-from ..common.policy_sources import Target, allows, any_of, target_of
+from ..common.policy_sources import PolicyTarget, allows, any_of, target_of
 from ..common.wording import listing
 from ..load_balancer.common import SOURCE, PoolInFile, change, forwardings, pools_of
 
@@ -88,7 +88,7 @@ def lb_content_policy(cluster: Cluster) -> Iterator[Finding | Gap]:
     websockets = [forwarding for _, forwarding in forwardings(websocket_pools)]
     pages = _page_forwardings(ui_pools)
     if ui_pools and not pages:
-        gaps.append(Gap(None, Missing(State.ABSENT, "no server in the given files forwards HTTP to a UI port")))
+        gaps.append(Gap(None, Missing(EvidenceState.ABSENT, "no server in the given files forwards HTTP to a UI port")))
     findings: dict[Subject, Finding] = {}
     for pool, page in pages:
         if isinstance(page.policies, Missing):
@@ -173,17 +173,17 @@ def _keyword_need(keyword: PolicyKeyword, directive: PolicyDirective) -> _Need:
     return _Need("extension pages", keyword.value, scope, directive, is_met)
 
 
-def _socket_targets(scheme: str, page: Forwarding, websockets: list[Forwarding]) -> Iterator[Target]:
+def _socket_targets(scheme: str, page: Forwarding, websockets: list[Forwarding]) -> Iterator[PolicyTarget]:
     """Yield the addresses at which a page may open the WebSocket. Ports may be published under other numbers."""
     if not any(websocket.listeners for websocket in websockets):
-        yield Target(scheme)
+        yield PolicyTarget(scheme)
     for websocket in websockets:
         for listener in websocket.listeners:
             origin_matches = [_is_same_origin(listener, page_listener) for page_listener in page.listeners]
             is_own = any(origin_matches) if origin_matches else None
             for name in listener.names or (None,):
                 host = None if name and "*" in name else name
-                yield Target(scheme, host, listener.port, websocket.path, is_own, is_mapped=True)
+                yield PolicyTarget(scheme, host, listener.port, websocket.path, is_own, is_mapped=True)
 
 
 def _is_same_origin(listener: ProxyListener, other: ProxyListener) -> bool:
@@ -192,7 +192,7 @@ def _is_same_origin(listener: ProxyListener, other: ProxyListener) -> bool:
     )
 
 
-def _has_origin_of_page(cluster: Cluster, page: Forwarding, provider: Target) -> bool | None:
+def _has_origin_of_page(cluster: Cluster, page: Forwarding, provider: PolicyTarget) -> bool | None:
     """Tell whether the OIDC provider has the origin of the page, as a Keycloak behind the same load balancer can.
 
     Return ``None`` if the page may be served under any name, and the load balancer also forwards to something unknown.
@@ -219,7 +219,7 @@ def _forwards_to_unknown_target(cluster: Cluster) -> bool:
 
 def _undecided_gap(policy: ContentPolicy, need: _Need) -> Gap:
     why = f"{policy.where}: the given files do not show whether {need.directive.scope} allows {need.source}"
-    return Gap(None, Missing(State.NOT_ASKED, why, policy.where))
+    return Gap(None, Missing(EvidenceState.NOT_ASKED, why, policy.where))
 
 
 def _blocked_finding(pool: PoolInFile, page: Forwarding, blocked: list[tuple[ContentPolicy, _Need]]) -> Finding:

@@ -9,6 +9,7 @@ from symphony_doctor.api import (
     ClientPath,
     Cluster,
     EvidenceEntry,
+    EvidenceState,
     Finding,
     Gap,
     Iterable,
@@ -26,7 +27,6 @@ from symphony_doctor.api import (
     Seen,
     Service,
     Severity,
-    State,
     Subject,
     SymphonyConfig,
     check,
@@ -112,7 +112,7 @@ def _only_host_name(configs: Iterable[Seen[SymphonyConfig]]) -> Located[str] | N
 def _gaps_of_proxy_sources(cluster: Cluster) -> Iterator[Gap]:
     """Yield a gap if the proxy's files or the public addresses, which are optional, were requested and not read."""
     for optional_source in (cluster.load_balancers, cluster.client_paths):
-        if isinstance(optional_source, Missing) and optional_source.state is not State.NOT_ASKED:
+        if isinstance(optional_source, Missing) and optional_source.state is not EvidenceState.NOT_ASKED:
             yield Gap(None, optional_source)
 
 

@@ -9,6 +9,7 @@ from symphony_doctor.api import (
     ByHand,
     Cluster,
     EvidenceEntry,
+    EvidenceState,
     Finding,
     Gap,
     Iterator,
@@ -22,7 +23,6 @@ from symphony_doctor.api import (
     Same,
     Seen,
     Severity,
-    State,
     Subject,
     Ui,
     check,
@@ -165,7 +165,7 @@ def _failures_of_addresses(
         for advertised in seen.value.advertised:
             greeting = advertised.greeting
             if isinstance(greeting, Missing) and (greeting.reason not in _NOT_NATS or _is_inside(node, advertised)):
-                inconclusive.append(replace(greeting, state=State.NOT_ASKED))
+                inconclusive.append(replace(greeting, state=EvidenceState.NOT_ASKED))
             elif failure := _failure(cluster, node, advertised):
                 failures_by_address.setdefault(advertised.address, {})[name] = failure
     return failures_by_address, inconclusive

@@ -9,6 +9,7 @@ from symphony_doctor.api import (
     ClientPath,
     Cluster,
     EvidenceEntry,
+    EvidenceState,
     Finding,
     Gap,
     Iterator,
@@ -23,7 +24,6 @@ from symphony_doctor.api import (
     SettingChange,
     Severity,
     Stage,
-    State,
     Subject,
     check,
     is_address,
@@ -160,7 +160,7 @@ def _demands_certificate(paths: list[ClientPath], public_paths: list[ClientPath]
 
 def _port_gap(why: str) -> Gap:
     """Return the gap for a port that the user did not specify: a firewall may hide it from the doctor."""
-    return Gap(None, Missing(State.NOT_ASKED, why))
+    return Gap(None, Missing(EvidenceState.NOT_ASKED, why))
 
 
 @check(

@@ -5,6 +5,7 @@ from __future__ import annotations
 from symphony_doctor.api import (
     Cluster,
     EvidenceEntry,
+    EvidenceState,
     Finding,
     Gap,
     Inspect,
@@ -19,7 +20,6 @@ from symphony_doctor.api import (
     Seen,
     SettingChange,
     Severity,
-    State,
     Subject,
     Ui,
     UiAnswer,
@@ -101,7 +101,7 @@ def _check_endpoints(node: Node, seen: Seen[Ui]) -> Iterator[Finding | Gap]:
     for answer in seen.value.answers:
         if answer.status in _PROXY_STATUSES:
             why = f"{seen.value.address}{answer.path} returned {answer.status} instead of the state of the instance"
-            yield Gap(node.name, Missing(State.UNREADABLE, why, seen.value.address))
+            yield Gap(node.name, Missing(EvidenceState.UNREADABLE, why, seen.value.address))
         elif not answer.ok:
             failures.append(answer)
     if failures:

@@ -28,8 +28,8 @@ from symphony_doctor.api import (
     StreamState,
     Subject,
     check,
+    format_size,
     plural,
-    size_words,
 )
 from symphony_doctor.internal_api import (
     by_key,
@@ -45,7 +45,7 @@ from symphony_doctor.internal_api import (
 
 from ..common.causes import AT_RISK, UNUSABLE, of_same_subject
 from ..common.consumers import (
-    Reader,
+    ConsumerReading,
     consumer_info,
     consumer_key,
     consumer_subject,
@@ -57,7 +57,7 @@ from ..common.consumers import (
     reported_consumers,
 )
 from ..common.ongoing_complaints import duration
-from ..common.origins import Links
+from ..common.origins import OriginLinks
 from ..common.samples import earlier_sample
 from ..common.streams import subject_of
 from ..common.wording import by_server_name, listing, login, verb
@@ -117,7 +117,7 @@ def messages_stuck(cluster: Cluster, *, unread_seconds: float = 600.0) -> Iterat
         yield from _check_unread_work_queues(cluster, unread_seconds)
 
 
-def _explain_undelivered(cluster: Cluster, readers: Sequence[Reader], stuck_count: int) -> Iterator[Finding]:
+def _explain_undelivered(cluster: Cluster, readers: Sequence[ConsumerReading], stuck_count: int) -> Iterator[Finding]:
     """Yield at most one finding that says why the consumers of a stream, ``readers``, leave messages undelivered.
 
     ``stuck_count`` is the number of stored messages that are neither waiting nor in flight for any consumer.
@@ -135,7 +135,7 @@ def _explain_undelivered(cluster: Cluster, readers: Sequence[Reader], stuck_coun
         yield _passed_finding(cluster, readers, stuck_count)
 
 
-def _gives_up_messages(reader: Reader, stuck_count: int) -> bool:
+def _gives_up_messages(reader: ConsumerReading, stuck_count: int) -> bool:
     """Tell whether a consumer has stopped delivering messages because they reached max_deliver.
 
     With max_deliver 1, the server does not count such messages. The only sign is then that the stream has stuck ones.
@@ -176,9 +176,9 @@ def _streams_whose_leader_has_no_consumer(cluster: Cluster, policy: str) -> Iter
             yield stream, state
 
 
-def _readers_by_stream(cluster: Cluster) -> dict[tuple[str, str], list[Reader]]:
+def _readers_by_stream(cluster: Cluster) -> dict[tuple[str, str], list[ConsumerReading]]:
     """Return the consumers of each stream, sorted by name. The key is the account and the name of the stream."""
-    by_stream: dict[tuple[str, str], dict[str, Reader]] = {}
+    by_stream: dict[tuple[str, str], dict[str, ConsumerReading]] = {}
     for reader in deliveries(cluster):
         # during an election, two servers can report the same consumer
         by_name = by_stream.setdefault((reader.stream.account, reader.stream.name), {})
@@ -188,7 +188,7 @@ def _readers_by_stream(cluster: Cluster) -> dict[tuple[str, str], list[Reader]]:
     }
 
 
-def _count_given_up(reader: Reader) -> int:
+def _count_given_up(reader: ConsumerReading) -> int:
     """Return the least number of messages in the stream that a consumer gave up after max_deliver attempts."""
     delivery = reader.delivery
     if not delivery.max_deliver:
@@ -199,12 +199,12 @@ def _count_given_up(reader: Reader) -> int:
     return max(0, min(redelivered_and_not_in_flight, passed_and_still_stored))
 
 
-def _may_hide_given_up(reader: Reader) -> bool:
+def _may_hide_given_up(reader: ConsumerReading) -> bool:
     """Tell whether a consumer may have given up messages: with one attempt, the server does not count them."""
     return reader.delivery.max_deliver == 1 and reader.delivery.sequence >= reader.state.first_sequence
 
 
-def _count_stuck(readers: Sequence[Reader], earlier_readers: Sequence[Reader], now: float) -> int:
+def _count_stuck(readers: Sequence[ConsumerReading], earlier_readers: Sequence[ConsumerReading], now: float) -> int:
     """Return how many messages of a work queue or interest stream, at least, no consumer is going to deliver.
 
     ``readers`` are all consumers of the stream, and ``earlier_readers`` are the same in the earlier sample. If the
@@ -224,31 +224,31 @@ def _count_stuck(readers: Sequence[Reader], earlier_readers: Sequence[Reader], n
     return max(0, surplus) if _is_quiet(readers, earlier_readers, now) else 0
 
 
-def _have_all_passed(readers: Sequence[Reader], sequence: int) -> bool:
+def _have_all_passed(readers: Sequence[ConsumerReading], sequence: int) -> bool:
     """Tell whether, for each of the ``readers``, the stream had reached a sequence and the consumer was past it."""
     return all(sequence <= reader.state.last_sequence and _is_past(reader, sequence) for reader in readers)
 
 
-def _is_quiet(readers: Sequence[Reader], earlier_readers: Sequence[Reader], now: float) -> bool:
+def _is_quiet(readers: Sequence[ConsumerReading], earlier_readers: Sequence[ConsumerReading], now: float) -> bool:
     """Tell whether a stream has the same content in both samples, and neither it nor a consumer was active just now."""
     last_activity = max(readers[0].state.last_at, *(reader.consumer.active_at for reader in readers))
     contents = {(reader.state.messages, reader.state.last_sequence) for reader in (*readers, *earlier_readers)}
     return now - last_activity > timing.REPLICATION and len(contents) == 1
 
 
-def _stream_end(reader: Reader) -> int:
+def _stream_end(reader: ConsumerReading) -> int:
     """Return the stream's last sequence. A busy consumer is ahead of a state that was read before its own."""
     return max(reader.state.last_sequence, reader.delivery.stream_end)
 
 
-def _is_past(reader: Reader, sequence: int) -> bool:
+def _is_past(reader: ConsumerReading, sequence: int) -> bool:
     """Tell whether a message is certainly neither waiting for a consumer nor in flight."""
     consumer = reader.consumer
     is_delivered = not consumer.waiting or reader.delivery.sequence >= sequence
     return consumer.acknowledged >= sequence or (is_delivered and not consumer.unacknowledged)
 
 
-def _may_leave_out_subject(readers: Sequence[Reader]) -> bool:
+def _may_leave_out_subject(readers: Sequence[ConsumerReading]) -> bool:
     """Tell whether the filters of all consumers together may leave out a subject of their stream."""
     filters: list[str] = []
     for reader in readers:
@@ -260,7 +260,7 @@ def _stream_finding(
     cluster: Cluster,
     stream: Stream,
     state: StreamState,
-    readers: Sequence[Reader],
+    readers: Sequence[ConsumerReading],
     title: str,
     detail: str,
     *remedies: Remedy,
@@ -295,7 +295,7 @@ def _stream_finding(
     )
 
 
-def _consumer_evidence(reader: Reader, state: StreamState) -> EvidenceEntry:
+def _consumer_evidence(reader: ConsumerReading, state: StreamState) -> EvidenceEntry:
     """Return the message counts of a consumer, next to that of its stream."""
     return EvidenceEntry(
         reader.node,
@@ -306,7 +306,7 @@ def _consumer_evidence(reader: Reader, state: StreamState) -> EvidenceEntry:
     )
 
 
-def _given_up_finding(cluster: Cluster, readers: Sequence[Reader], stuck_count: int) -> Finding:
+def _given_up_finding(cluster: Cluster, readers: Sequence[ConsumerReading], stuck_count: int) -> Finding:
     """Return the finding that consumers gave up messages after max_deliver attempts. It names the one with the most.
 
     With only one attempt, the server does not count these messages. The stream's ``stuck_count`` is reported then.
@@ -327,7 +327,7 @@ def _given_up_finding(cluster: Cluster, readers: Sequence[Reader], stuck_count: 
 
 
 def _unselected_finding(
-    cluster: Cluster, stream: Stream, state: StreamState, readers: Sequence[Reader], count: int
+    cluster: Cluster, stream: Stream, state: StreamState, readers: Sequence[ConsumerReading], count: int
 ) -> Finding:
     """Return the finding that no consumer selects ``count`` messages of a stream. ``readers`` may be empty."""
     title = f"Stream {stream.name} has {plural(count, 'message')} that no consumer selects"
@@ -364,7 +364,7 @@ def _is_leaving_2_10(cluster: Cluster) -> bool:
     return any(are_old) and not all(are_old)
 
 
-def _passed_finding(cluster: Cluster, readers: Sequence[Reader], count: int) -> Finding:
+def _passed_finding(cluster: Cluster, readers: Sequence[ConsumerReading], count: int) -> Finding:
     """Return the finding that a stream keeps ``count`` messages although all its consumers are past them.
 
     During an upgrade from NATS 2.10, these are acknowledged messages, which must not be delivered again.
@@ -469,7 +469,7 @@ def messages_removed_unread(cluster: Cluster, *, recent_seconds: float = 60.0) -
     if not gaps:
         yield from _check_unread_interest_streams(cluster, recent_seconds)
 
-    links = Links(cluster)
+    links = OriginLinks(cluster)
 
     @cache
     def mirrors_by_origin() -> Mapping[Subject, Sequence[Stream]]:
@@ -504,7 +504,10 @@ class _LossByLimit(NamedTuple):
 
 
 def _loss_by_limit(
-    cluster: Cluster, links: Links, reader: Reader, earlier_by_consumer: Mapping[tuple[str, str, str], Delivery | None]
+    cluster: Cluster,
+    links: OriginLinks,
+    reader: ConsumerReading,
+    earlier_by_consumer: Mapping[tuple[str, str, str], Delivery | None],
 ) -> _LossByLimit | None:
     """Return how a limit of its stream removes messages that a durable consumer has not delivered; else ``None``.
 
@@ -539,7 +542,7 @@ def _responsible_limit(cluster: Cluster, state: StreamState) -> str | None:
     return setting
 
 
-def _has_filter_probably_lost(reader: Reader, removed: int) -> bool:
+def _has_filter_probably_lost(reader: ConsumerReading, removed: int) -> bool:
     """Tell whether a consumer with a filter probably wanted some of the ``removed`` messages.
 
     Their subjects are unknown, so assume that the filter selects the same share of them as of the remaining messages.
@@ -548,7 +551,7 @@ def _has_filter_probably_lost(reader: Reader, removed: int) -> bool:
     return removed * reader.consumer.waiting >= _MIN_PROBABLE_LOSS * max(1, reader.state.messages)
 
 
-def _count_skipped(cluster: Cluster, reader: Reader, earlier: Delivery | None) -> int:
+def _count_skipped(cluster: Cluster, reader: ConsumerReading, earlier: Delivery | None) -> int:
     """Count the sequences that an active consumer, which is far behind, has passed without a delivery.
 
     Such messages were removed before the consumer reached them. Far behind means that more than half of the stream
@@ -612,7 +615,9 @@ def _has_reached_max_age(state: StreamState, now: float) -> bool:
     return is_stream_old
 
 
-def _removed_finding(cluster: Cluster, reader: Reader, loss: _LossByLimit, mirrors: Sequence[Stream]) -> Finding:
+def _removed_finding(
+    cluster: Cluster, reader: ConsumerReading, loss: _LossByLimit, mirrors: Sequence[Stream]
+) -> Finding:
     """Return the finding that a limit removed messages before a consumer delivered them.
 
     ``mirrors`` are those of the stream. One of them may still have the messages.
@@ -651,12 +656,12 @@ def _format_limit(setting: str, limit: int) -> str:
     if setting == "max_age":
         return duration(limit / timing.NANOSECONDS)
     if setting == "max_bytes":
-        return size_words(limit)
+        return format_size(limit)
     return f"{limit:,}"
 
 
 def _removed_remedies(
-    cluster: Cluster, reader: Reader, setting: str, limit: int, mirrors: Sequence[Stream]
+    cluster: Cluster, reader: ConsumerReading, setting: str, limit: int, mirrors: Sequence[Stream]
 ) -> Iterator[Remedy]:
     """Yield the remedies for messages that a limit removed unread: double it, read a mirror, and check the client."""
     stream = reader.stream

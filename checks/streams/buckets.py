@@ -26,7 +26,7 @@ from symphony_doctor.internal_api import node_finding, with_precondition
 
 from ..common.causes import AT_RISK, anywhere, of_same_account
 from ..common.unread import read_first
-from ..common.wording import account_words
+from ..common.wording import account_text
 from ..remedies.commands import restart_commands
 from ..remedies.restoring import is_saved, restore_from_backup
 
@@ -99,7 +99,7 @@ def _finding(cluster: Cluster, subject: Subject, streams_by_node: Mapping[str, S
     """Return the finding that a system bucket is missing; or all of them, if the subject is the account."""
     nodes = sorted(streams_by_node)
     key = cluster.symphony_account
-    account = f"account {account_words(cluster, key)}" if key else "the Symphony account"
+    account = f"account {account_text(cluster, key)}" if key else "the Symphony account"
     buckets: tuple[str, ...]
     if subject.kind == "stream":
         buckets = (subject.name,)

@@ -18,7 +18,7 @@ from symphony_doctor.api import (
     check,
 )
 from symphony_doctor.internal_api import (
-    consumer_count_words,
+    describe_consumer_count,
     edit_stream,
     effective,
     gaps_of,
@@ -92,7 +92,7 @@ def _finding(cluster: Cluster, stream: Stream, count: int, default: _DefaultLimi
     limit, node, setting = default
     is_reached = count >= limit
     new_consumers = "New consumers" if is_reached else "At the limit, new consumers"
-    origin = "" if setting.origin is effective.Origin.UNKNOWN else f" It comes from {setting.origin.value}."
+    origin = "" if setting.origin is effective.SettingOrigin.UNKNOWN else f" It comes from {setting.origin.value}."
     new_limit = 2 * max(count, limit)
     remedy = Remedy(
         f"Set max_consumers of the stream to {new_limit:,}; -1 does not help",
@@ -101,7 +101,7 @@ def _finding(cluster: Cluster, stream: Stream, count: int, default: _DefaultLimi
         preconditions=(login(cluster, stream.account),),
     )
     return node_finding(
-        title=f"Stream {stream.name} has {consumer_count_words(cluster, stream)} consumers; "
+        title=f"Stream {stream.name} has {describe_consumer_count(cluster, stream)} consumers; "
         f"the default limit is {limit:,}",
         detail=f"{new_consumers} will fail with err_code 10026. "
         f"Neither the stream nor its account sets a limit, so default_max_consumers applies.{origin}",

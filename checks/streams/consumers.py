@@ -23,7 +23,7 @@ from symphony_doctor.api import (
 from symphony_doctor.internal_api import node_finding, reported_at
 
 from ..common.causes import DIVIDED, DOWN, ISOLATED, STORE_OUTDATED, UNUSABLE, anywhere, of_same_account, on_same_node
-from ..common.clocks import electing, is_young
+from ..common.clocks import gaps_during_elections, is_young
 from ..common.consumers import (
     consumer_gaps,
     consumer_info,
@@ -37,7 +37,7 @@ from ..common.consumers import (
 )
 from ..common.ongoing_complaints import duration
 from ..common.samples import earlier_sample, seconds_between
-from ..common.wording import account_words, by_server_name, listing, login
+from ..common.wording import account_text, by_server_name, listing, login
 from ..remedies.commands import nats, option, report, show
 from ..remedies.requests import with_request
 
@@ -199,7 +199,7 @@ def _report_leaderless(
     """
     if not leaderless_consumers:
         return
-    election_gaps = tuple(electing(cluster, settling_seconds))
+    election_gaps = tuple(gaps_during_elections(cluster, settling_seconds))
     if election_gaps:
         yield from election_gaps
         return
@@ -229,7 +229,7 @@ def _unhealthy_finding(
 
     A consumer with a leader is asked to elect a new one. That is automatic only if a follower is reachable.
     """
-    credentials = f"with credentials of account {account_words(cluster, consumer.account)}"
+    credentials = f"with credentials of account {account_text(cluster, consumer.account)}"
     # the nats command would take such a name for an option or for a file of arguments
     is_name_safe = not consumer.stream.startswith(("-", "@"))
     if consumer.leader and is_name_safe:

@@ -22,7 +22,7 @@ from symphony_doctor.api import (
 from symphony_doctor.internal_api import gaps_of, node_finding, one_sample
 
 from ..common.causes import anywhere, on_same_node
-from ..common.wording import time_words, verb
+from ..common.wording import time_text, verb
 from ..remedies.restoring import restore_from_backup
 from .data_loss_wording import claim_on, stream_evidence, stream_names
 
@@ -75,7 +75,7 @@ def _finding(cluster: Cluster, node: Node, streams: tuple[StreamKey, ...]) -> Fi
     It calls the messages lost only if the node has no other store, restore point or disk that may have them.
     """
     store = node.store.get()
-    began = time_words(store.began_at)
+    began = time_text(store.began_at)
     # possible copies: another store of the node, a restore point, a store that was moved aside, or an unmounted disk
     may_have_copy = bool(store.unused or store.restore_points or store.replaced or store.unmounted)
     outcome = "are not in it" if may_have_copy else "are lost"

@@ -53,7 +53,14 @@ from ..common.unread import find_out, unread
 from ..common.wording import listing, verb
 from ..remedies.adoption import adopt, prepare_start
 from ..remedies.backups import back_up_and_restore
-from ..remedies.identities import choice_of_data, join_arguments, keep_one, kept_and_foreign, share_identity, source_of
+from ..remedies.identities import (
+    choice_of_data,
+    join_arguments,
+    keep_one,
+    nodes_to_keep_and_foreign,
+    share_identity,
+    source_of,
+)
 from ..remedies.procedures import stored_replicated_streams
 from ..remedies.replaced_identity import move_meta_group, restore_identity
 from ..remedies.restoring import is_saved, restore_from_backup
@@ -103,7 +110,7 @@ def standalone_streams(cluster: Cluster) -> Iterator[Finding | Gap]:
     names = tuple(sorted(unassigned_by_node))
     streams = distinct_streams(unassigned_by_node.values())
     # if the nodes have different NATS operators: the nodes whose operator the cluster keeps, and the other nodes
-    main_nodes, foreign_nodes = kept_and_foreign(cluster)
+    main_nodes, foreign_nodes = nodes_to_keep_and_foreign(cluster)
     has_mixed_identities = any(name in main_nodes for name in names) and any(name in foreign_nodes for name in names)
     detail = _deletion_warning(cluster, names, streams)
     if has_mixed_identities:

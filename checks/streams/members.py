@@ -10,12 +10,12 @@ from symphony_doctor.api import (
     Iterator,
     Kind,
     Node,
+    PreflightVerdict,
     Remedy,
     RequestEffect,
     Seen,
     Severity,
     Stream,
-    Verdict,
     Wait,
     check,
     peer_id,
@@ -174,7 +174,7 @@ def _non_peer_finding(node: Node, peer_count: int, short_streams: list[Stream], 
     )
 
 
-def _too_few_members_finding(cluster: Cluster, stream: Stream, preflight: Verdict) -> Finding:
+def _too_few_members_finding(cluster: Cluster, stream: Stream, preflight: PreflightVerdict) -> Finding:
     """Return the finding that a stream has fewer members than replicas.
 
     Its remedy adds replicas only if a server or a store shows the peers of the meta group. Otherwise a node that is

@@ -32,10 +32,10 @@ from symphony_doctor.api import (
     plural,
     quorum_of,
 )
-from symphony_doctor.internal_api import Holdings, items_of, node_finding, require, timing
+from symphony_doctor.internal_api import DataPlacement, items_of, node_finding, require, timing
 
 from ..common.causes import DIVIDED, ISOLATED, LESS_REDUNDANT, anywhere, on_same_node
-from ..common.clocks import electing, is_young
+from ..common.clocks import gaps_during_elections, is_young
 from ..common.route_targets import address_of, are_connected, host_of, is_loopback
 from ..common.streams import running_meta_stores
 from ..common.unread import read_first
@@ -107,7 +107,7 @@ def meta_leaderless(cluster: Cluster, *, settling_seconds: int = 10) -> Iterator
         return  # no server reports on the meta group
     if any(leader_by_node.values()):
         yield from _judge_agreement(cluster, leader_by_node, settling_seconds)
-    elif election_gaps := tuple(electing(cluster, settling_seconds)):
+    elif election_gaps := tuple(gaps_during_elections(cluster, settling_seconds)):
         yield from election_gaps  # a server has just started, so an election may still be under way
     else:
         have_all_reported = all(node.name in servers for node in cluster.nodes if node.is_up)
@@ -357,7 +357,7 @@ def _stale_peer_findings(
         read_routes = read_first(cluster, Kind.NATS_CONFIG, "whether their routes lead to this peer")
     has_duplicate_name = len(set(server_names)) < len(server_names)
     # a removal can give a leaderless stream in memory a second empty replica, and these two can elect each other
-    streams_at_risk = [loss.words for loss in Holdings(cluster).outvoted_streams()]
+    streams_at_risk = [loss.words for loss in DataPlacement(cluster).outvoted_streams()]
     for peer in stale_peers:
         label = _label_of(peer, server_names)
         removal = remove_peer(label, _peer_id_of(peer), peer.label)

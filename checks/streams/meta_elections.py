@@ -21,7 +21,7 @@ from symphony_doctor.internal_api import items_of, last_start, node_finding, req
 
 from ..common.causes import DIVIDED, LESS_REDUNDANT, SLOW_SERVER, anywhere
 from ..common.ongoing_complaints import logged_lines, recent_events
-from ..common.wording import minute_words
+from ..common.wording import minute_text
 from ..remedies.commands import LIST_SERVERS
 
 
@@ -71,7 +71,7 @@ def meta_leader_unstable(
     longest_series = max(elections_by_node.values(), key=lambda elections: elections.count)
     first_node = next(iter(elections_by_node))
     yield node_finding(
-        title=f"The meta group elected {longest_series.count} leaders in {minute_words(longest_series.lasted or 0.0)}",
+        title=f"The meta group elected {longest_series.count} leaders in {minute_text(longest_series.lasted or 0.0)}",
         detail="The leaders may respond too slowly. During each election, streams cannot be created or changed.",
         subject=Subject("cluster", "meta leader"),
         evidence=logged_lines(elections_by_node.items(), "a leader that stays"),

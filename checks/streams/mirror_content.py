@@ -22,18 +22,18 @@ from symphony_doctor.api import (
     StreamState,
     UpstreamState,
     check,
+    format_size,
     plural,
-    size_words,
 )
 from symphony_doctor.internal_api import by_key, gaps_of, node_finding, reported_at, retention, selects_all, timing
 
 from ..common.causes import AT_RISK, DISCONNECTED, anywhere, of_same_subject
 from ..common.clocks import is_young
 from ..common.ongoing_complaints import duration
-from ..common.origins import Link, Links, is_replaced
+from ..common.origins import OriginLink, OriginLinks, is_replaced
 from ..common.samples import states_before
 from ..common.streams import subject_of
-from ..common.wording import account_words, by_server_name, login
+from ..common.wording import account_text, by_server_name, login
 from ..remedies.commands import show
 from ..remedies.mirrors import accept_alike, copy_again, expire_alike, purge_removed, reconnect
 
@@ -88,7 +88,7 @@ def mirror_differs(
     yield from gaps_of(cluster, Kind.JETSTREAM, Kind.SERVER)
     comparer = _OriginComparer(cluster, behind_seconds, young_seconds)
     # a mirror names its origin without the account, and several accounts can have a stream of that name
-    possible_origins_by_name = by_key(comparer.links.namesakes())
+    possible_origins_by_name = by_key(comparer.links.possible_origins())
     for stream in cluster.streams:
         state = retention.led_state(stream)  # as its leader reports it
         has_origin = stream.config.mirror is not None or stream.config.sources
@@ -109,7 +109,7 @@ class _OriginComparer:
     """
 
     def __init__(self, cluster: Cluster, behind_seconds: float, young_seconds: float) -> None:
-        self.links = Links(cluster)
+        self.links = OriginLinks(cluster)
         self._cluster = cluster
         self._now = reported_at(cluster)
         self._nodes_by_server = by_server_name(cluster)
@@ -127,7 +127,7 @@ class _OriginComparer:
             if finding is not None:
                 yield finding
 
-    def compare(self, link: Link, state: StreamState, origin: StreamState) -> Finding | None:
+    def compare(self, link: OriginLink, state: StreamState, origin: StreamState) -> Finding | None:
         """Return the finding on the first fault of a mirror or source against its origin, or ``None``.
 
         ``state`` is that of the copying stream, and ``origin`` that of the stream it copies. Both kinds can stall.
@@ -147,12 +147,12 @@ class _OriginComparer:
             return None  # its content need not match that of the origin
         return self._compare_content(link, state, origin, copies_everything=copies_everything)
 
-    def _copies_everything(self, link: Link) -> bool:
+    def _copies_everything(self, link: OriginLink) -> bool:
         """Tell whether a mirror or source has neither a start position nor a filter that leaves out messages."""
         return not link.has_start and selects_all(link.filters, self.links.subjects(link.origin))
 
     def _compare_content(
-        self, link: Link, mirror: StreamState, origin: StreamState, *, copies_everything: bool
+        self, link: OriginLink, mirror: StreamState, origin: StreamState, *, copies_everything: bool
     ) -> Finding | None:
         """Return the finding that a mirror keeps removed messages, lacks messages, or has other values; or ``None``.
 
@@ -171,7 +171,7 @@ class _OriginComparer:
             return self._finding(link, mirror, origin, f"has other values than its origin {link.origin.name}", detail)
         return None
 
-    def _is_view_with_equal_counts(self, link: Link, state: StreamState, origin: StreamState) -> bool:
+    def _is_view_with_equal_counts(self, link: OriginLink, state: StreamState, origin: StreamState) -> bool:
         """Tell whether a mirror must have exactly the messages of a system bucket, and has as many."""
         if link.origin.name not in SYSTEM_BUCKETS or not link.is_mirror or _counts(state) != _counts(origin):
             return False
@@ -210,7 +210,7 @@ class _OriginComparer:
                 sizes.setdefault(key, []).append(view.stored_bytes)
         return sizes
 
-    def _is_ahead(self, link: Link, state: StreamState, origin: StreamState) -> bool:
+    def _is_ahead(self, link: OriginLink, state: StreamState, origin: StreamState) -> bool:
         """Tell whether a mirror has sequences beyond the end of its origin, and not just from a later reading."""
         if link.has_start or state.last_sequence <= origin.last_sequence:
             return False
@@ -234,7 +234,7 @@ class _OriginComparer:
         in_transit = max(0, stream.last_sequence - other.last_sequence)
         return stream.messages - other.messages - in_transit
 
-    def _is_stalled(self, link: Link, state: StreamState, origin: StreamState) -> bool:
+    def _is_stalled(self, link: OriginLink, state: StreamState, origin: StreamState) -> bool:
         """Tell whether a mirror or source is connected and behind, and stores nothing new without a visible reason.
 
         ``state`` is that of the copying stream, and ``origin`` that of the stream it copies.
@@ -260,7 +260,7 @@ class _OriginComparer:
         return self._is_young(state) or self._is_young(origin)
 
     def _has_messages_to_copy(
-        self, link: Link, state: StreamState, origin: StreamState, reported_lag: int, *, is_origin_active: bool
+        self, link: OriginLink, state: StreamState, origin: StreamState, reported_lag: int, *, is_origin_active: bool
     ) -> bool:
         """Tell whether a mirror or source is behind its origin by messages that it can still copy.
 
@@ -276,7 +276,9 @@ class _OriginComparer:
             is_missing_message_stored = not origin.deleted
         return is_behind and bool(is_missing_message_stored or is_origin_active or reported_lag)
 
-    def _is_source_behind(self, link: Link, state: StreamState, origin: StreamState, *, reported_lag: int) -> bool:
+    def _is_source_behind(
+        self, link: OriginLink, state: StreamState, origin: StreamState, *, reported_lag: int
+    ) -> bool:
         """Tell whether the last message of a stream with sources is clearly older than that of an origin.
 
         Such a stream has its own sequences, so only the times can be compared. It stamps a message when it arrives.
@@ -298,7 +300,7 @@ class _OriginComparer:
         is_new = self._now - max(state.created_at, state.led_since) < self._young_seconds
         return is_new or (node is not None and is_young(self._cluster, node.name, self._young_seconds))
 
-    def _finding(self, link: Link, state: StreamState, origin: StreamState, fault: str, detail: str) -> Finding:
+    def _finding(self, link: OriginLink, state: StreamState, origin: StreamState, fault: str, detail: str) -> Finding:
         """Return a finding with the content of both streams as evidence. ``fault`` completes the title.
 
         The remedy for a mirror is to create it again. A source gets no remedy here.
@@ -308,14 +310,14 @@ class _OriginComparer:
         kind = "Mirror" if link.is_mirror else "Stream"
         expected = f"as {link.origin.name}: {_describe_content(origin)}"
         return node_finding(
-            title=f"{kind} {link.stream.name} of {account_words(self._cluster, state.account)} {fault}",
+            title=f"{kind} {link.stream.name} of {account_text(self._cluster, state.account)} {fault}",
             detail=detail,
             subject=subject_of(link.stream),
             evidence=(EvidenceEntry(node, "JSZ", expected, _describe_content(state)) for node in nodes),
             remedies=copy_again(self._cluster, link.stream, link.origin) if link.is_mirror else (),
         )
 
-    def _with_size_limit(self, link: Link, finding: Finding) -> Finding:
+    def _with_size_limit(self, link: OriginLink, finding: Finding) -> Finding:
         """Add a max_msg_size below that of the origin to a finding on missing messages, as a possible cause.
 
         Raising it becomes the only remedy, because no other one helps while that limit stays.
@@ -325,12 +327,12 @@ class _OriginComparer:
         size = retention.limit(link.stream.config, "max_msg_size")
         return replace(
             finding,
-            detail=f"{finding.detail} It refuses messages above {size_words(int(size))} (max_msg_size), "
+            detail=f"{finding.detail} It refuses messages above {format_size(int(size))} (max_msg_size), "
             "and its origin does not.",
             remedies=(accept_alike(self._cluster, link.stream, link.origin),),
         )
 
-    def _ahead_finding(self, link: Link, state: StreamState, origin: StreamState) -> Finding:
+    def _ahead_finding(self, link: OriginLink, state: StreamState, origin: StreamState) -> Finding:
         """Return the finding that a mirror is ahead of its origin. It may have the only copy of those messages."""
         count = plural(state.last_sequence - origin.last_sequence, "message")
         detail = (
@@ -342,7 +344,7 @@ class _OriginComparer:
             decision=f"Decide whether {link.origin.name} needs the messages that only its mirror has",
         )
 
-    def _keeps_removed_finding(self, link: Link, state: StreamState, origin: StreamState, count: int) -> Finding:
+    def _keeps_removed_finding(self, link: OriginLink, state: StreamState, origin: StreamState, count: int) -> Finding:
         """Return the finding that a mirror keeps ``count`` messages which expired or were purged in its origin.
 
         If they expired, the remedy is to give the mirror the same max_age. Otherwise it is to create the mirror
@@ -370,11 +372,11 @@ class _OriginComparer:
             return replace(finding, remedies=(purge, *finding.remedies))
         return finding
 
-    def _lacks_messages_finding(self, link: Link, state: StreamState, origin: StreamState, count: int) -> Finding:
+    def _lacks_messages_finding(self, link: OriginLink, state: StreamState, origin: StreamState, count: int) -> Finding:
         fault = f"lacks {plural(count, 'message')} of its origin {link.origin.name}"
         return self._finding(link, state, origin, fault, "It has passed their sequences, and does not copy them again.")
 
-    def _stalled_finding(self, link: Link, state: StreamState, origin: StreamState) -> Finding:
+    def _stalled_finding(self, link: OriginLink, state: StreamState, origin: StreamState) -> Finding:
         """Return the finding that a connected mirror or source stores nothing new.
 
         A replicated stream should elect a new leader, which connects again. Otherwise a mirror must be created again,
@@ -396,7 +398,7 @@ class _OriginComparer:
         # the finding of a mirror already has the remedy to create it again; that of a source has none
         return replace(finding, remedies=finding.remedies or (check_log,))
 
-    def _recreated_source_finding(self, link: Link, state: StreamState, origin: StreamState) -> Finding:
+    def _recreated_source_finding(self, link: OriginLink, state: StreamState, origin: StreamState) -> Finding:
         """Return the finding that a stream copies nothing from a source that was deleted and created again."""
         origin_name = link.origin.name
         fault = f"lacks {plural(origin.messages, 'message')} of its source {origin_name}, which was created again"
@@ -419,14 +421,14 @@ def _connected_upstream(state: StreamState, origin_name: str) -> UpstreamState |
     return upstream if 0 <= seconds_since_contact <= timing.SOURCE_CONTACT else None
 
 
-def _count_behind(link: Link, state: StreamState, origin: StreamState) -> int:
+def _count_behind(link: OriginLink, state: StreamState, origin: StreamState) -> int:
     """Return by how many messages a stream is behind its origin. Only a mirror shares the origin's sequences."""
     if link.is_mirror:
         return origin.last_sequence - state.last_sequence
     return max(upstream.lag for upstream in state.upstreams if upstream.name == link.origin.name)
 
 
-def _has_lower_size_limit(link: Link) -> bool:
+def _has_lower_size_limit(link: OriginLink) -> bool:
     return retention.limit(link.stream.config, "max_msg_size") < retention.limit(link.origin.config, "max_msg_size")
 
 

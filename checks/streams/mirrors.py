@@ -32,10 +32,10 @@ from symphony_doctor.api import (
 from symphony_doctor.internal_api import by_key, gaps_of, items_of, node_finding, read_at, require, retention
 
 from ..common.causes import DISCONNECTED
-from ..common.origins import Link, Links, is_replaced
+from ..common.origins import OriginLink, OriginLinks, is_replaced
 from ..common.samples import is_catching_up, seconds_between, states_before, trend, upstream_before
 from ..common.streams import subject_of
-from ..common.wording import account_words, by_server_name, login
+from ..common.wording import account_text, by_server_name, login
 from ..remedies.commands import START, STOP, nats, show
 from ..remedies.mirrors import copy_again, reconnect
 from ..remedies.requests import with_request
@@ -89,7 +89,7 @@ def mirror_unhealthy(
     nodes_by_server = by_server_name(cluster)
     finder = _FaultFinder(cluster, servers, most_lag, most_silent_seconds, young_seconds)
     accounts_by_stream = _accounts_by_stream_name(cluster)
-    links = Links(cluster)
+    links = OriginLinks(cluster)
     newest_creation = _newest_creation_by_name(links)
 
     for stream in cluster.streams:
@@ -160,9 +160,9 @@ def _are_faulty_origins_gone(
     return not has_lag and _are_origins_gone(stream, faults, accounts_by_stream)
 
 
-def _newest_creation_by_name(links: Links) -> dict[str, float]:
+def _newest_creation_by_name(links: OriginLinks) -> dict[str, float]:
     """Return for the name of each possible origin when the newest stream of that name was created, in any account."""
-    creations = sorted((name, state.created_at) for name, state in links.namesakes())
+    creations = sorted((name, state.created_at) for name, state in links.possible_origins())
     return dict(creations)  # the last entry of a name wins
 
 
@@ -177,7 +177,7 @@ def _age_of_newest_route(cluster: Cluster) -> float:
     return youngest
 
 
-def _replaced_origin(links: Links, stream: Stream, mirror_state: StreamState) -> Stream | None:
+def _replaced_origin(links: OriginLinks, stream: Stream, mirror_state: StreamState) -> Stream | None:
     """Return the origin of a mirror if that origin was deleted and created again; else ``None``."""
     if stream.config.mirror is None:
         return None
@@ -192,7 +192,7 @@ def _replaced_origin(links: Links, stream: Stream, mirror_state: StreamState) ->
 
 def _replaced_origin_finding(cluster: Cluster, mirror: Stream, node: str, origin: Stream) -> Finding:
     """Return the finding that a mirror, led by ``node``, still has the messages of a deleted origin."""
-    account = account_words(cluster, mirror.account)
+    account = account_text(cluster, mirror.account)
     mirror_messages = mirror.state.messages if mirror.state else 0
     origin_messages = origin.state.messages if origin.state else 0
     remedies = []
@@ -213,7 +213,7 @@ def _replaced_origin_finding(cluster: Cluster, mirror: Stream, node: str, origin
 
 def _missing_origin_finding(cluster: Cluster, mirror: Stream, node: str, origin: str) -> Finding:
     """Return the finding that the origin of a mirror does not exist. The operator decides which of them to keep."""
-    account = account_words(cluster, mirror.account)
+    account = account_text(cluster, mirror.account)
     create_origin = Remedy(
         f"Create {origin} or restore it from a backup; if it was deleted on purpose, delete {mirror.name} as well",
         (show("stream", "info", name=mirror.name),),
@@ -320,7 +320,7 @@ def _are_origins_gone(
     return not any(stream.account in accounts_by_stream.get(origin, frozenset()) for origin in origins)
 
 
-def _backlog_sentence(link: Link | None) -> str:
+def _backlog_sentence(link: OriginLink | None) -> str:
     """Return a sentence, with a leading space, on how far a mirror is behind; empty if it is not, or that is unknown.
 
     A mirror without contact reports no lag, so this compares the last sequences.
@@ -337,7 +337,13 @@ def _backlog_sentence(link: Link | None) -> str:
 
 
 def _out_of_sync_finding(
-    cluster: Cluster, links: Links, stream: Stream, node: str, faults: dict[str, _Fault], *, are_origins_gone: bool
+    cluster: Cluster,
+    links: OriginLinks,
+    stream: Stream,
+    node: str,
+    faults: dict[str, _Fault],
+    *,
+    are_origins_gone: bool,
 ) -> Finding:
     """Return the finding on a stream, led by ``node``, that fails to copy its origins (what it mirrors or sources).
 
@@ -353,7 +359,7 @@ def _out_of_sync_finding(
 
     first_fault = faults[origin_name]
     link = _link_to(links, stream, origin_name)
-    account = account_words(cluster, stream.account)
+    account = account_text(cluster, stream.account)
     detail = "Clients may read outdated data from it, or none."
     remedies = []
     if not first_fault.is_lag:  # the connection to the origin has failed, and is not just slow
@@ -379,11 +385,11 @@ def _out_of_sync_finding(
     )
 
 
-def _link_to(links: Links, stream: Stream, origin_name: str) -> Link | None:
+def _link_to(links: OriginLinks, stream: Stream, origin_name: str) -> OriginLink | None:
     """Return the link from a stream to the origin of that name; ``None`` if the origin was not found."""
     return next((link for link in links.of(stream) if link.origin.name == origin_name), None)
 
 
-def _can_new_leader_reconnect(stream: Stream, link: Link | None) -> bool:
+def _can_new_leader_reconnect(stream: Stream, link: OriginLink | None) -> bool:
     """Tell whether an election can restore a link. That needs an origin with a leader, and another replica to elect."""
     return link is not None and link.origin.by_leader and stream.config.num_replicas > 1

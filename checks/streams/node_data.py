@@ -144,10 +144,10 @@ def _is_live_store(node: Node) -> bool:
 
 def _report_torn_store(cluster: Cluster, node: Node, damage: StoreDamage, *, has_vanished: bool) -> Iterator[Finding]:
     """Yield the finding on the damaged store of a node, unless the check for missing replicas (JS002) handles it."""
-    # A vanished store may be impossible to rebuild only because the other stores were not read. ``obstacle`` is the
+    # A vanished store may be impossible to rebuild only because the other stores were not read. ``refusal`` is the
     # reason against the rebuild, and the remedy is then to read those stores.
     read_other_stores: tuple[Remedy, ...] = ()
-    if has_vanished and damage.obstacle:
+    if has_vanished and damage.refusal:
         read_other_stores = read_first(cluster, Kind.STORE, "which stores are intact")
     # a stream with interest retention needs the repair of JS002 before its node can be rebuilt
     needs_whole_rebuild = has_vanished and not _has_interest_stream(cluster, damage)
@@ -171,8 +171,8 @@ def _torn_store_finding(node: Node, damage: StoreDamage, remedies: Remedy | tupl
 
 def _keep_running(node: Node, damage: StoreDamage) -> Remedy:
     """Return the remedy for a node that cannot be rebuilt yet. Its store need not be what prevents that."""
-    reason = f": {damage.obstacle}" if damage.obstacle else ""
-    repair = "Repair that" if damage.obstacle else "Repair the other problems"
+    reason = f": {damage.refusal}" if damage.refusal else ""
+    repair = "Repair that" if damage.refusal else "Repair the other problems"
     return Remedy(f"Do not restart {node.name} yet{reason}", (), follow_ups=(f"{repair}, and run the doctor again",))
 
 
@@ -191,7 +191,7 @@ def _is_left_to_js002(cluster: Cluster, node: Node, damage: StoreDamage) -> bool
     candidates = (cluster.stream(torn.key.account, torn.key.name) for torn in damage.streams)
     streams = [stream for stream in candidates if stream]
     lacks_directory = [node.name not in stream.directories for stream in streams]
-    cannot_be_rebuilt = bool(damage.obstacle)
+    cannot_be_rebuilt = bool(damage.refusal)
     if cannot_be_rebuilt:
         return any(lacks_directory)
     lacks_only_directories = not damage.is_meta_torn and all(lacks_directory)

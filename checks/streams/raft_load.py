@@ -18,7 +18,7 @@ from symphony_doctor.api import (
     Severity,
     Subject,
     check,
-    size_words,
+    format_size,
 )
 from symphony_doctor.internal_api import node_finding, node_of, reported_streams, require
 
@@ -137,7 +137,7 @@ def _large_logs_finding(cluster: Cluster, node: str, logs: list[RaftLog], max_by
     expected = f"at most {max_bytes:,} bytes"
     return node_finding(
         title=f"The Raft log of {_describe_group(cluster, node, largest)} on {node} has grown to "
-        f"{size_words(largest.stored_bytes, is_short=True)}",
+        f"{format_size(largest.stored_bytes, is_short=True)}",
         detail="The server does not compact it. It can fill the disk, and will make the next start slow.",
         evidence=(
             EvidenceEntry(node, log.group, expected, f"{log.stored_bytes:,} bytes in {log.entries:,} entries")

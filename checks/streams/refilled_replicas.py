@@ -25,7 +25,7 @@ from symphony_doctor.internal_api import (
 )
 
 from ..common.causes import DIVIDED
-from ..common.wording import time_words, verb
+from ..common.wording import time_text, verb
 from .data_loss_wording import stream_evidence, stream_names
 
 
@@ -91,7 +91,7 @@ def _lost_blocks_finding(cluster: Cluster, node: Node, streams: tuple[StreamKey,
 def _new_store_finding(cluster: Cluster, node: Node, streams: tuple[StreamKey, ...]) -> Finding:
     """Return the finding that a node's new store may have dropped earlier messages of interest streams."""
     store = node.store.get()
-    began = time_words(store.began_at)
+    began = time_text(store.began_at)
     subject = f"{verb(len(streams), 'Interest stream', 'Interest streams')} {stream_names(streams)}"
     return node_finding(
         title=f"{subject} may lack messages on {node.name}, which started with an empty store",

@@ -8,8 +8,7 @@ from itertools import chain
 from msgspec.structs import replace
 from symphony_doctor.api import (
     Cluster,
-    Copies,
-    Copy,
+    ClusterReplicas,
     Doctor,
     EvidenceEntry,
     Finding,
@@ -20,14 +19,15 @@ from symphony_doctor.api import (
     Node,
     Reason,
     Remedy,
+    ReplicaChoice,
+    ReplicaNumbers,
     Risk,
     Seen,
     Severity,
     Stream,
-    Vote,
     check,
 )
-from symphony_doctor.internal_api import CopySamples, gaps_of, node_finding, read_at, retention, timing
+from symphony_doctor.internal_api import ReplicaSamples, gaps_of, node_finding, read_at, retention, timing
 
 from ..common.causes import DIVIDED, anywhere
 from ..common.wording import listing, verb
@@ -77,7 +77,7 @@ def replica_diverged(cluster: Cluster) -> Iterator[Finding | Gap]:
     Verify: `nats stream info STREAM` shows every replica current, and `symphony-doctor run` shows no JS016.
     """
     yield from gaps_of(cluster, Kind.JETSTREAM, Kind.HEALTH)
-    copies = Copies(cluster)
+    copies = ClusterReplicas(cluster)
     if copies.doubtful:  # streams whose replicas seem to differ, while a second sample to confirm it is missing
         names = listing(dict.fromkeys(stream.name for stream in copies.doubtful))
         yield Gap(None, Missing.of(Reason.UNCONFIRMED, detail=f"the replicas of {names} differ"))
@@ -100,22 +100,22 @@ def replica_diverged(cluster: Cluster) -> Iterator[Finding | Gap]:
             yield _finding(node, stored_on_node, node.store.where, (remedy,))
 
 
-def _diverged_on(node: Node, divergences: Iterable[Vote]) -> list[Vote]:
+def _diverged_on(node: Node, divergences: Iterable[ReplicaChoice]) -> list[ReplicaChoice]:
     """Return the divergences in which the replica on a node is one of those that must be rebuilt."""
     return [divergence for divergence in divergences if node.name in _nodes_of(divergence.odd)]
 
 
-def _nodes_of(replicas: Iterable[Copy]) -> set[str]:
+def _nodes_of(replicas: Iterable[ReplicaNumbers]) -> set[str]:
     return {replica.node for replica in replicas}
 
 
-def _discard_and_fetch(cluster: Cluster, node: Node, divergences: list[Vote]) -> Remedy:
+def _discard_and_fetch(cluster: Cluster, node: Node, divergences: list[ReplicaChoice]) -> Remedy:
     """Return the remedy that lets a node fetch its diverged streams again. That loses the messages only it has."""
     streams = (divergence.stream for divergence in divergences)
     return replace(fetch_again(cluster, node, streams), risk=Risk.DESTRUCTIVE)
 
 
-def _divergences_on_disk(cluster: Cluster) -> Iterator[Vote]:
+def _divergences_on_disk(cluster: Cluster) -> Iterator[ReplicaChoice]:
     """Yield a divergence for each stream of which one store has another history than all others.
 
     This compares only the last message in each store. It is the fallback for a cluster whose nodes are all up, and
@@ -127,7 +127,7 @@ def _divergences_on_disk(cluster: Cluster) -> Iterator[Vote]:
     first_read_at = min((read_at(cluster, node.stream_directories) for node in cluster.nodes), default=0)
     settled_before = first_read_at - timing.NEW_STREAM
 
-    for key, replicas in CopySamples(cluster).stored.items():
+    for key, replicas in ReplicaSamples(cluster).stored.items():
         stream = cluster.stream(*key)
         if stream is None or retention.removes_acknowledged(stream.config):
             continue
@@ -141,7 +141,9 @@ def _are_stores_only_evidence(cluster: Cluster) -> bool:
     return all(not isinstance(node.jetstream, Seen) and node.is_up for node in cluster.nodes)
 
 
-def _single_diverged_replica(stream: Stream, replicas: Collection[Copy], settled_before: float) -> Iterator[Vote]:
+def _single_diverged_replica(
+    stream: Stream, replicas: Collection[ReplicaNumbers], settled_before: float
+) -> Iterator[ReplicaChoice]:
     """Yield a divergence if one replica has another history than two or more others that end with the same message.
 
     The stores show neither the leader nor which history is right. So the result is contested: a person must confirm it.
@@ -151,16 +153,16 @@ def _single_diverged_replica(stream: Stream, replicas: Collection[Copy], settled
         last_messages = {(replica.last, replica.last_at) for replica in others}
         do_others_agree = len(others) > 1 and len(last_messages) == 1
         if do_others_agree and _have_diverged(suspect, others[0], settled_before):
-            yield Vote(stream, kept=others, odd=(suspect,), leader="", is_contested=True)
+            yield ReplicaChoice(stream, kept=others, odd=(suspect,), leader="", is_contested=True)
 
 
-def _have_diverged(first: Copy, second: Copy, settled_before: float) -> bool:
+def _have_diverged(first: ReplicaNumbers, second: ReplicaNumbers, settled_before: float) -> bool:
     """Tell whether the longer of two replicas ends with an older message, so that the shorter is not merely behind."""
     shorter, longer = sorted((first, second), key=lambda replica: replica.last)
     return shorter.last < longer.last and 0 < longer.last_at < shorter.last_at < settled_before
 
 
-def _finding(node: Node, divergences: list[Vote], where: str, remedies: tuple[Remedy, ...]) -> Finding:
+def _finding(node: Node, divergences: list[ReplicaChoice], where: str, remedies: tuple[Remedy, ...]) -> Finding:
     """Return the finding on the diverged replicas of one node. ``where`` is the source of the evidence.
 
     Each divergence divides the replicas of one stream into the ``kept`` ones and the ``odd`` ones, which must be
@@ -189,7 +191,7 @@ def _finding(node: Node, divergences: list[Vote], where: str, remedies: tuple[Re
     )
 
 
-def _intact_side(divergences: list[Vote]) -> tuple[list[str], str]:
+def _intact_side(divergences: list[ReplicaChoice]) -> tuple[list[str], str]:
     """Return the nodes that must not restart because they have the intact replicas, and how a title refers to them.
 
     If the leader of each stream has an intact replica, only the leaders are named.
@@ -203,7 +205,7 @@ def _intact_side(divergences: list[Vote]) -> tuple[list[str], str]:
     return intact_nodes, "most other nodes" if is_majority_intact else listing(intact_nodes)
 
 
-def _evidence(node: Node, divergences: list[Vote], where: str) -> Iterator[EvidenceEntry]:
+def _evidence(node: Node, divergences: list[ReplicaChoice], where: str) -> Iterator[EvidenceEntry]:
     """Yield the numbers of each diverged replica on a node, next to those of each replica that stays."""
     for divergence in divergences:
         for diverged in divergence.odd:
@@ -214,7 +216,7 @@ def _evidence(node: Node, divergences: list[Vote], where: str) -> Iterator[Evide
                 yield EvidenceEntry(node.name, where, expected, diverged.numbers)
 
 
-def _explanation(node: Node, divergences: list[Vote]) -> str:
+def _explanation(node: Node, divergences: list[ReplicaChoice]) -> str:
     """Return the sentences on the probable cause of a node's diverged replicas, or else on the danger from them."""
     if all(divergence.has_purged for divergence in divergences):
         diverged_replicas = chain.from_iterable(divergence.odd for divergence in divergences)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from symphony_doctor.api import (
     Cluster,
-    Copy,
     EvidenceEntry,
     Finding,
     Gap,
@@ -14,13 +13,14 @@ from symphony_doctor.api import (
     Missing,
     Node,
     Reason,
+    ReplicaNumbers,
     Seen,
     Severity,
     Stream,
     check,
 )
 from symphony_doctor.internal_api import (
-    CopySamples,
+    ReplicaSamples,
     gaps_in,
     last_start,
     node_finding,
@@ -71,7 +71,7 @@ def replica_stalled(cluster: Cluster) -> Iterator[Finding | Gap]:
     Verify: `nats stream info STREAM` shows every replica current.
     """
     earlier = earlier_sample(cluster)
-    samples = CopySamples(cluster)
+    samples = ReplicaSamples(cluster)
     for node in cluster.nodes:
         yield from gaps_in(node.name, node.store)
         # if the server has reported its replicas (JSZ), other checks judge them by that report instead of the files
@@ -86,14 +86,14 @@ def replica_stalled(cluster: Cluster) -> Iterator[Finding | Gap]:
         if isinstance(earlier_node.store, Missing):
             yield Gap(node.name, Missing.of(Reason.UNCONFIRMED, detail=f"a replica on {node.name} is behind"))
             continue
-        behind_earlier = _replicas_behind(earlier, CopySamples(earlier), earlier_node)
+        behind_earlier = _replicas_behind(earlier, ReplicaSamples(earlier), earlier_node)
         # a replica has stalled if it was behind earlier too, with the very same last message
         stalled = {key: replica for key, replica in behind_now.items() if behind_earlier.get(key) == replica}
         if stalled:
             yield _finding(node, stalled)
 
 
-def _replicas_behind(cluster: Cluster, samples: CopySamples, node: Node) -> dict[tuple[str, str], Copy]:
+def _replicas_behind(cluster: Cluster, samples: ReplicaSamples, node: Node) -> dict[tuple[str, str], ReplicaNumbers]:
     """Return the idle replicas of a running node that lack messages which a majority has, by account and stream."""
     now = read_at(cluster, node.stream_directories)
     if not node.is_up or now - last_start(node) < _START_SECONDS:
@@ -127,7 +127,7 @@ def _can_compare_replicas(stream: Stream, directory_count: int) -> bool:
     return not retention.removes_acknowledged(stream.config) and directory_count <= stream.config.num_replicas
 
 
-def _is_idle(replica: Copy, now: float) -> bool:
+def _is_idle(replica: ReplicaNumbers, now: float) -> bool:
     """Tell whether the last message of a replica is at least 10 s old, after which a leader no longer counts a peer.
 
     A replica without any message does not count, because all messages of its stream may have expired.
@@ -136,7 +136,7 @@ def _is_idle(replica: Copy, now: float) -> bool:
 
 
 def _is_behind_majority(
-    replica: Copy, replicas: Mapping[str, Copy], comparable_nodes: set[str], stream: Stream
+    replica: ReplicaNumbers, replicas: Mapping[str, ReplicaNumbers], comparable_nodes: set[str], stream: Stream
 ) -> bool:
     """Tell whether a majority of a stream's ``replicas`` end with a later message, both by sequence and by time.
 
@@ -148,7 +148,7 @@ def _is_behind_majority(
     return 2 * len(nodes_ahead & comparable_nodes) > stream.config.num_replicas
 
 
-def _finding(node: Node, stalled: dict[tuple[str, str], Copy]) -> Finding:
+def _finding(node: Node, stalled: dict[tuple[str, str], ReplicaNumbers]) -> Finding:
     """Return the finding that a node has stopped writing to some replicas, given by account and stream."""
     names = dict.fromkeys(name for _, name in stalled)
     return node_finding(

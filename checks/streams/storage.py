@@ -32,9 +32,9 @@ from symphony_doctor.api import (
     StreamState,
     Subject,
     check,
+    format_size,
     on_each,
     plural,
-    size_words,
 )
 from symphony_doctor.internal_api import edit_stream, gaps_of, items_of, node_finding, node_of, require, retention
 
@@ -42,7 +42,7 @@ from ..common.causes import of_same_subject, on_same_node
 from ..common.failure_causes import NEARLY_FULL, fatal_line
 from ..common.ongoing_complaints import events_of
 from ..common.streams import largest_reservations, subject_of
-from ..common.wording import account_words, login
+from ..common.wording import account_text, login
 from ..remedies.commands import REPORT_JETSTREAM, RESTART, push_commands, report
 from ..remedies.procedures import step
 from ..remedies.requests import with_request
@@ -175,8 +175,8 @@ def _largest_streams_text(
         is_limited = any(retention.number(state.config, key) for key in ("max_bytes", "max_msgs", "max_age"))
         remark = "" if is_limited else " and has no limit on its size or age"
         text += (
-            f" Stream {state.config.name} of account {account_words(cluster, state.account)} takes "
-            f"{size_words(size)} ({percent} %){remark}."
+            f" Stream {state.config.name} of account {account_text(cluster, state.account)} takes "
+            f"{format_size(size)} ({percent} %){remark}."
         )
     return text
 
@@ -256,7 +256,7 @@ def _server_limit_finding(
     expected = f"less than {most_percent:g} % of {setting}"
     return node_finding(
         title=f"JetStream on {node} is at {limit.percent:.0f} % of {setting}: "
-        f"{size_words(limit.used_bytes)} {usage} of {size_words(limit.max_bytes)}",
+        f"{format_size(limit.used_bytes)} {usage} of {format_size(limit.max_bytes)}",
         detail=detail,
         subject=subject,
         from_settings=(f"jetstream.{setting}",),
@@ -284,8 +284,8 @@ def _account_limit_findings(cluster: Cluster, most_percent: float, full_percent:
         largest = _largest_streams_text(cluster, usage.streams, stored_bytes, all_replicas=True)
         expected = f"less than {most_percent:g} % of {limit} in total"
         yield node_finding(
-            title=f"Account {account_words(cluster, account_key)} is at {percent:.0f} % of its {kind} limit: "
-            f"{size_words(stored_bytes)} of {size_words(limit)}",
+            title=f"Account {account_text(cluster, account_key)} is at {percent:.0f} % of its {kind} limit: "
+            f"{format_size(stored_bytes)} of {format_size(limit)}",
             detail="At the limit in its JWT, the servers will refuse all writes of the account, even with free space."
             + largest,
             subject=Subject("account", account_key),
@@ -346,7 +346,7 @@ def _stream_limit_findings(
         if percent < most_percent:
             continue
         if setting == "max_bytes":
-            usage = f"{size_words(used)} of {size_words(limit)}"
+            usage = f"{format_size(used)} of {format_size(limit)}"
             option = "--max-bytes"
         else:
             usage = f"{used:,} of {limit:,}"
@@ -387,11 +387,11 @@ def _full_disk_finding(node: Node, store: Store, disk: Disk, full_percent: float
     # a depth of 3 shows the accounts, and the streams of each
     commands.append(Inspect(("du", "-xh", "-d", "3", NodePath(store.path))))
     return node_finding(
-        title=f"The storage disk of {node.name} is {percent:.0f} % full: {size_words(free)} left",
+        title=f"The storage disk of {node.name} is {percent:.0f} % full: {format_size(free)} left",
         detail=f"If the disk is full, the server will disable JetStream until it restarts.{largest_streams_text}",
         subject=Subject("file", f"{node.name}/storage"),
         evidence=EvidenceEntry(
-            node.name, store.path, "free disk space", f"{percent:.1f} % used, {size_words(free)} free"
+            node.name, store.path, "free disk space", f"{percent:.1f} % used, {format_size(free)} free"
         ),
         remedies=_make_room(node, severity, f"Free disk space on {node.name}", "what uses it", commands),
         severity=severity,
@@ -418,7 +418,7 @@ def _few_inodes_finding(node: Node, store: Store, disk: Disk, full_percent: floa
     return node_finding(
         title=f"The storage disk of {node.name} has {free_inodes}",
         detail="Each new file needs an inode. Without one, no bucket can be created, "
-        f"although {size_words(disk.free)} are free.",
+        f"although {format_size(disk.free)} are free.",
         subject=Subject("file", f"{node.name}/storage"),
         evidence=EvidenceEntry(node.name, store.path, "free inodes", f"{disk.free_files} of {disk.files}"),
         remedies=_make_room(node, severity, task, "where the most files are", commands),

@@ -7,10 +7,10 @@ from itertools import chain
 from msgspec.structs import replace
 from symphony_doctor.api import (
     Cluster,
-    Copies,
-    Copy,
+    ClusterReplicas,
     DamageKind,
     EvidenceEntry,
+    EvidenceState,
     Finding,
     Gap,
     Iterable,
@@ -21,15 +21,15 @@ from symphony_doctor.api import (
     Node,
     Reason,
     Remedy,
+    ReplicaChoice,
+    ReplicaNumbers,
     Risk,
     Seen,
     Severity,
-    State,
     StoredCopies,
     StoredCopy,
     Stream,
     StreamKey,
-    Vote,
     check,
     known,
     plural,
@@ -108,7 +108,7 @@ def _checksum_gaps(stores: Mapping[str, Seen[StoredCopies]], store_gaps: tuple[G
     is_verify_command = any(store.value.is_requested for store in stores.values())
     if is_verify_command and _verified_replicas(stores):
         gaps = (*store_gaps, *_unverified_gaps(stores))
-        return [gap for gap in gaps if gap.missing.state is not State.NOT_ASKED]
+        return [gap for gap in gaps if gap.missing.state is not EvidenceState.NOT_ASKED]
     return [*_merge_unrequested_gaps(store_gaps), *_unverified_gaps(stores)]
 
 
@@ -189,7 +189,7 @@ def _unverified_gaps(stores: Mapping[str, Seen[StoredCopies]]) -> Iterable[Gap]:
             reason = replica.unverified
             if reason is None or reason.is_absence:
                 continue  # it was verified, or there is nothing to verify
-            is_left_out = reason.state is State.NOT_ASKED
+            is_left_out = reason.state is EvidenceState.NOT_ASKED
             gaps.append(Gap(None if is_left_out else node, reason))
     return dict.fromkeys(gaps)
 
@@ -288,7 +288,7 @@ def _remedies(cluster: Cluster, node: Node, faulty: list[StoredCopy]) -> Iterato
     If a running node has one, the faulty replica is rebuilt. If the rebuild is not possible yet, the operator must
     prepare the other nodes. Without any intact replica, only a backup helps.
     """
-    reported = Copies(cluster)
+    reported = ClusterReplicas(cluster)
     stored = _stored_replicas(cluster)
     # each choice lists the intact replicas of the stream as `kept`; it is None for an unknown or unreplicated stream
     choices = {replica: _choose_intact_replicas(cluster, reported, stored, replica) for replica in faulty}
@@ -317,8 +317,8 @@ def _remedies(cluster: Cluster, node: Node, faulty: list[StoredCopy]) -> Iterato
 
 
 def _with_intact_replica_on_running_node(
-    cluster: Cluster, choices: Mapping[StoredCopy, Vote | None]
-) -> dict[StoredCopy, Vote]:
+    cluster: Cluster, choices: Mapping[StoredCopy, ReplicaChoice | None]
+) -> dict[StoredCopy, ReplicaChoice]:
     """Keep only the faulty replicas that can be rebuilt, because a running node has an intact replica to copy."""
     running_nodes = {node.name for node in cluster.nodes if node.is_up}
     return {
@@ -329,7 +329,7 @@ def _with_intact_replica_on_running_node(
 
 
 def _rebuild_remedies(
-    cluster: Cluster, reported: Copies, node: Node, rebuildable: Mapping[StoredCopy, Vote]
+    cluster: Cluster, reported: ClusterReplicas, node: Node, rebuildable: Mapping[StoredCopy, ReplicaChoice]
 ) -> list[Remedy]:
     """Return the remedies that rebuild the faulty replicas of a node; none if no rebuild is possible yet.
 
@@ -360,7 +360,7 @@ def _stored_replicas(cluster: Cluster) -> dict[tuple[str, str, str], StoredCopy]
     return stored
 
 
-def _has_intact_replica_on(nodes: set[str], choice: Vote) -> bool:
+def _has_intact_replica_on(nodes: set[str], choice: ReplicaChoice) -> bool:
     return any(replica.node in nodes for replica in choice.kept)
 
 
@@ -387,8 +387,8 @@ def _remedies_without_intact_replica(cluster: Cluster, streams: list[StreamKey])
 
 
 def _choose_intact_replicas(
-    cluster: Cluster, reported: Copies, stored: Mapping[tuple[str, str, str], StoredCopy], faulty: StoredCopy
-) -> Vote | None:
+    cluster: Cluster, reported: ClusterReplicas, stored: Mapping[tuple[str, str, str], StoredCopy], faulty: StoredCopy
+) -> ReplicaChoice | None:
     """Divide all replicas of the stream of a ``faulty`` one into those that stay and those that must be rebuilt.
 
     ``reported`` has what the servers report. ``stored`` has the results of verifying the stores, by node, account
@@ -403,7 +403,7 @@ def _choose_intact_replicas(
     to_keep = []
     to_rebuild = []
     for node in sorted(reported_by_node.keys() | stream.directories | stream.assigned):
-        unreported_replica = Copy(node, last=0, last_at=0.0)
+        unreported_replica = ReplicaNumbers(node, last=0, last_at=0.0)
         replica = reported_by_node.get(node, unreported_replica)
         on_disk = stored.get((node, faulty.account, faulty.stream))
         is_verified = on_disk is not None and on_disk.unverified is None
@@ -411,7 +411,9 @@ def _choose_intact_replicas(
             to_rebuild.append(replica)
         elif is_verified or not faulty.is_contested:
             to_keep.append(replica)
-    return Vote(stream, tuple(to_keep), tuple(to_rebuild), _leader_node_name(cluster, stream), faulty.is_contested)
+    return ReplicaChoice(
+        stream, tuple(to_keep), tuple(to_rebuild), _leader_node_name(cluster, stream), faulty.is_contested
+    )
 
 
 def _leader_node_name(cluster: Cluster, stream: Stream) -> str:

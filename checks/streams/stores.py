@@ -36,6 +36,7 @@ from symphony_doctor.api import (
     store_reason,
 )
 from symphony_doctor.internal_api import (
+    blocking_unit_fault,
     gaps_in,
     has_vanished_store,
     is_written_since_start,
@@ -47,7 +48,6 @@ from symphony_doctor.internal_api import (
     require,
     store_in_use,
     store_sharers,
-    unit_obstacle,
 )
 
 from ..common.causes import DIVIDED, FULL_DISK, on_same_node
@@ -295,7 +295,7 @@ def _nodes_that_must_leave(cluster: Cluster, sharing: list[Node], path: str) -> 
     The owner must stay, or another server would delete its streams. Nodes with a faulty systemd unit leave in any case.
     If nothing shows which node is the owner, the first node counts as the owner.
     """
-    with_wrong_unit = [node for node in sharing if unit_obstacle(cluster, node)]
+    with_wrong_unit = [node for node in sharing if blocking_unit_fault(cluster, node)]
     return with_wrong_unit or _unlikely_owners(sharing, path) or sharing[1:]
 
 

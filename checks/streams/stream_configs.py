@@ -8,21 +8,21 @@ from typing import Final, NamedTuple
 from symphony_doctor.api import (
     Cluster,
     EvidenceEntry,
+    EvidenceState,
     Finding,
     Gap,
     Iterator,
     Kind,
     Missing,
+    PreflightVerdict,
     Remedy,
     RequestEffect,
     Seen,
     Severity,
-    State,
     Stream,
     StreamConfig,
     StreamDirectory,
     Subject,
-    Verdict,
     check,
     known,
     plural,
@@ -132,11 +132,11 @@ def _unreadable_files(cluster: Cluster, directories_by_node: _Directories) -> It
                 yield Gap(node, Missing(state, reason, path))
 
 
-def _why_config_is_unknown(directory: StreamDirectory) -> tuple[State, str | None]:
+def _why_config_is_unknown(directory: StreamDirectory) -> tuple[EvidenceState, str | None]:
     """Return the state and the reason for a meta.inf that was not read. The reason is ``None`` if none was recorded."""
     if directory.encrypted:
-        return State.NOT_ASKED, "meta.inf is encrypted; only the server can read it"
-    return State.UNREADABLE, directory.flaw
+        return EvidenceState.NOT_ASKED, "meta.inf is encrypted; only the server can read it"
+    return EvidenceState.UNREADABLE, directory.flaw
 
 
 def _directories_of_suspect_streams(
@@ -362,7 +362,9 @@ def _streams_with_too_many_replicas(cluster: Cluster) -> list[tuple[Stream, int]
     return too_high
 
 
-def _too_many_replicas_finding(cluster: Cluster, stream: Stream, max_replicas: int, preflight: Verdict) -> Finding:
+def _too_many_replicas_finding(
+    cluster: Cluster, stream: Stream, max_replicas: int, preflight: PreflightVerdict
+) -> Finding:
     """Return the finding that a stream has more than ``max_replicas``.
 
     With two nodes, scaling down would leave a single copy, so the remedy is to add a node instead.

@@ -33,10 +33,10 @@ from ..common.causes import (
     of_same_account,
     on_same_node,
 )
-from ..common.clocks import electing
+from ..common.clocks import gaps_during_elections
 from ..common.samples import seconds_between
 from ..common.streams import PAIR, TWO_REPLICAS, subject_of
-from ..common.wording import account_words, by_server_name
+from ..common.wording import account_text, by_server_name
 from ..remedies.commands import LIST_SERVERS, REPORT_JETSTREAM
 
 
@@ -84,7 +84,7 @@ def stream_leaderless(cluster: Cluster, *, settling_seconds: int = 10) -> Iterat
         return
 
     # if a server has just started, an election may still be under way
-    election_gaps = tuple(electing(cluster, settling_seconds))
+    election_gaps = tuple(gaps_during_elections(cluster, settling_seconds))
     if election_gaps:
         yield from election_gaps
         return
@@ -225,7 +225,7 @@ def _stream_leader_changes(cluster: Cluster, earlier: Cluster) -> Iterator[_Lead
         # a stream that several servers claim to lead is split, which is another problem
         has_one_leader = len(earlier_stream.leaders) == len(stream.leaders) == 1
         if has_one_leader and earlier_stream.leaders != stream.leaders:
-            group = f"{stream.name} of {account_words(cluster, stream.account)}"
+            group = f"{stream.name} of {account_text(cluster, stream.account)}"
             yield _LeaderChange(group, earlier_stream.leaders[0], stream.leaders[0])
 
 

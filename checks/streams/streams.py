@@ -20,6 +20,7 @@ from symphony_doctor.api import (
     Kind,
     Node,
     Prediction,
+    PreflightVerdict,
     Remedy,
     RequestEffect,
     Risk,
@@ -27,7 +28,6 @@ from symphony_doctor.api import (
     Severity,
     Stream,
     StreamKey,
-    Verdict,
     check,
     known,
     plural,
@@ -69,7 +69,7 @@ from ..common.causes import (
 )
 from ..common.streams import PAIR, TWO_REPLICAS, members_of, subject_of
 from ..common.unread import find_out
-from ..common.wording import account_words, by_server_name, listing, short_key, verb
+from ..common.wording import account_text, by_server_name, listing, short_key, verb
 from ..remedies.backups import back_up_stream, restore_stream
 from ..remedies.commands import nats, option, restart, restart_commands
 from ..remedies.replicas import refill
@@ -159,7 +159,7 @@ def _scaling_context(cluster: Cluster, wanted_replicas: int) -> _ScalingContext:
 
 
 def _too_few_replicas_finding(
-    cluster: Cluster, stream: Stream, preflight: Verdict, context: _ScalingContext
+    cluster: Cluster, stream: Stream, preflight: PreflightVerdict, context: _ScalingContext
 ) -> Finding:
     """Return the finding on a stream with too few replicas: what is at risk, and the remedy that scales it.
 
@@ -591,7 +591,7 @@ def _move_leader_to_intact_copy(cluster: Cluster, stream: Stream, lacking: tuple
         return _before_restart(lacking, Remedy(f"Start {listing(intact)}, which has all files", ()))
 
     new_leader = node_of(cluster, running[0]).peer_name
-    account = account_words(cluster, stream.account)
+    account = account_text(cluster, stream.account)
     title = f"Make {new_leader} the leader, because it has all files, with credentials of account {account}"
     options = (*option("--preferred", new_leader), "-f")
     step_down = nats("stream", "cluster", "step-down", name=stream.name, options=options)
@@ -618,7 +618,7 @@ def _save_open_files(cluster: Cluster, stream: Stream) -> Remedy:
     key = _key(stream)
     return Remedy(
         "Back up the stream now, then delete and restore it, with credentials of account "
-        f"{account_words(cluster, stream.account)}",
+        f"{account_text(cluster, stream.account)}",
         (
             # it is deleted only after the backup has succeeded
             back_up_stream(cluster, key),

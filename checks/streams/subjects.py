@@ -46,9 +46,9 @@ from symphony_doctor.internal_api import (
 )
 
 from ..common.causes import AT_RISK, DISCONNECTED, STORED
-from ..common.consumers import Reader, consumer_info, consumer_subject, deliveries, delivery_gaps
+from ..common.consumers import ConsumerReading, consumer_info, consumer_subject, deliveries, delivery_gaps
 from ..common.ongoing_complaints import current_logs, logged_lines, recent_events
-from ..common.origins import Link, Links
+from ..common.origins import OriginLink, OriginLinks
 from ..common.streams import members_of, subject_of
 from ..common.wording import by_server_name, listing, login, verb
 from ..remedies.commands import nats, restart, show
@@ -222,7 +222,7 @@ def filter_matches_nothing(cluster: Cluster) -> Iterator[Finding | Gap]:
     """
     yield from delivery_gaps(cluster)
     # a link is a mirror or a source, with its filters and the stream that it copies from
-    links = Links(cluster)
+    links = OriginLinks(cluster)
 
     @cache
     def subjects_of(account: str, name: str) -> tuple[str, ...] | None:
@@ -253,7 +253,7 @@ def _consumers_with_unmatched_filter(
 
 
 def _links_with_unmatched_filter(
-    cluster: Cluster, links: Links, subjects_of: Callable[[str, str], tuple[str, ...] | None]
+    cluster: Cluster, links: OriginLinks, subjects_of: Callable[[str, str], tuple[str, ...] | None]
 ) -> Iterator[Finding]:
     """Yield a finding for each mirror or source with a filter that matches no subject of the stream that it copies.
 
@@ -297,7 +297,9 @@ def _mismatch_detail(filters: Sequence[str], stream: Stream, subjects: Sequence[
     )
 
 
-def _consumer_finding(cluster: Cluster, reader: Reader, filters: Sequence[str], subjects: Sequence[str]) -> Finding:
+def _consumer_finding(
+    cluster: Cluster, reader: ConsumerReading, filters: Sequence[str], subjects: Sequence[str]
+) -> Finding:
     """Return the finding on a consumer whose ``filters`` match none of the ``subjects`` of its stream.
 
     ``reader`` has the consumer, its stream, the node that has reported it, and its deliveries.
@@ -356,7 +358,7 @@ def _is_any_in_use(cluster: Cluster, account: str, subjects: Sequence[str]) -> b
     return False
 
 
-def _link_finding(cluster: Cluster, link: Link, filters: Sequence[str], subjects: Sequence[str]) -> Finding:
+def _link_finding(cluster: Cluster, link: OriginLink, filters: Sequence[str], subjects: Sequence[str]) -> Finding:
     """Return the finding on a mirror or source whose ``filters`` match none of the ``subjects`` of its origin."""
     stream = link.stream
     kind = "mirror" if link.is_mirror else "source"

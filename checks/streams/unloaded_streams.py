@@ -30,8 +30,8 @@ from ..common.causes import (
     of_same_subject,
     on_same_node,
 )
-from ..common.clocks import electing
-from ..common.wording import account_words, listing, verb
+from ..common.clocks import gaps_during_elections
+from ..common.wording import account_text, listing, verb
 from ..remedies.commands import check_log, read_log, restart
 
 _LOAD_FAILURES = ("Error recreating stream", "Stream create failed")
@@ -79,7 +79,7 @@ def stream_not_loaded(cluster: Cluster, *, settling_seconds: int = 10) -> Iterat
     if not nodes_by_stream:
         return
     # a server that has just started may still be electing leaders, so nothing is proven yet
-    startup_gaps = tuple(electing(cluster, settling_seconds))
+    startup_gaps = tuple(gaps_during_elections(cluster, settling_seconds))
     if startup_gaps:
         yield from startup_gaps
         return
@@ -150,7 +150,7 @@ def _finding(cluster: Cluster, subject: Subject, nodes: list[str], failures: dic
         remedies = [restart(nodes, "the server then tries to load the stream again"), check_log(nodes, 200)]
     not_loaded = [EvidenceEntry(name, "HEALTHZ", "a loaded stream", "not loaded") for name in nodes]
     finding = node_finding(
-        title=f"Stream {subject.name} of account {account_words(cluster, subject.account or '')} "
+        title=f"Stream {subject.name} of account {account_text(cluster, subject.account or '')} "
         f"is not loaded on {listing(nodes)}",
         detail=detail,
         subject=subject,

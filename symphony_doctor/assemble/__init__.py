@@ -46,11 +46,11 @@ from symphony_doctor.assemble.members import (
 from symphony_doctor.assemble.merge import merge_nodes
 from symphony_doctor.assemble.node_draft import NodeDraft, with_probes
 from symphony_doctor.assemble.reported_settings import with_reported_settings
-from symphony_doctor.assemble.scope import Scope
+from symphony_doctor.assemble.scope import RunScope
 from symphony_doctor.assemble.server_state import unreachable_servers
 from symphony_doctor.model.access import Means, RefusedLogin, UsedAccess
 from symphony_doctor.model.cluster import NO_BACKUPS, Cluster, Node
-from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen, State
+from symphony_doctor.model.evidence import Evidence, EvidenceState, Missing, Reason, Seen
 from symphony_doctor.model.identity import Located, Token
 from symphony_doctor.model.jetstream import StreamListing
 from symphony_doctor.model.load_balancer import LoadBalancer
@@ -75,10 +75,10 @@ from symphony_doctor.sources.observation import (
 
 T = TypeVar("T")
 
-__all__ = ["Scope", "assemble", "build_cluster", "match_servers_to_nodes"]
+__all__ = ["RunScope", "assemble", "build_cluster", "match_servers_to_nodes"]
 
 
-def assemble(observations: Iterable[Observation], observed_at: float, scope: Scope) -> Cluster:
+def assemble(observations: Iterable[Observation], observed_at: float, scope: RunScope) -> Cluster:
     """Combine the observations of all sources into one ``Cluster``. Their order does not matter.
 
     The servers of other clusters are set apart first. Then the nodes are identified, and their evidence is merged.
@@ -162,7 +162,7 @@ class _Membership(NamedTuple):
     duplicate_messages: tuple[str, ...]
 
 
-def _identify_nodes(files: list[NodeFiles], evidence: _ServerEvidence, scope: Scope) -> _Membership:
+def _identify_nodes(files: list[NodeFiles], evidence: _ServerEvidence, scope: RunScope) -> _Membership:
     """Return the nodes of the cluster, including the hosts whose nats.config could not be read.
 
     Such a host belongs to the node that other evidence shows at its address. If there is none, it is a further node,
@@ -197,7 +197,7 @@ def _hosts_in_this_cluster(hosts: Iterable[NodeFiles], all_files: list[NodeFiles
     return nodes
 
 
-def _match_files_and_servers(files: list[NodeFiles], evidence: _ServerEvidence, scope: Scope) -> _Membership:
+def _match_files_and_servers(files: list[NodeFiles], evidence: _ServerEvidence, scope: RunScope) -> _Membership:
     """Pair directories with servers, find the node at each route address, and add the nodes that only routes name."""
     members = find_members(files, evidence.answers, evidence.unreachable, scope, frozenset(evidence.foreign))
     members, duplicate_messages = without_duplicates(members)
@@ -208,7 +208,7 @@ def _match_files_and_servers(files: list[NodeFiles], evidence: _ServerEvidence, 
     return _Membership(with_expected(members, routes, evidence.answers, scope), routes, duplicate_messages)
 
 
-def _with_cluster_wide_evidence(cluster: Cluster, observed: list[Observation], scope: Scope) -> Cluster:
+def _with_cluster_wide_evidence(cluster: Cluster, observed: list[Observation], scope: RunScope) -> Cluster:
     """Add the observations that belong to no single node. For each kind that is absent, record why."""
     balancers = list(dict.fromkeys(file.balancer for file in _of_type(observed, LoadBalancerFile)))
     distinct_claims = {credentials.claims for credentials in _of_type(observed, GivenCredentials)}
@@ -311,7 +311,7 @@ def _best_evidence(candidates: list[Evidence[T]]) -> Evidence[T] | None:
 def _credentials(claims: list[Located[Token]]) -> Evidence[tuple[Located[Token], ...]]:
     if not claims:
         # nothing that was not given can expire
-        return replace(Missing.of(Reason.NOT_GIVEN, detail="credentials file (--creds)"), state=State.ABSENT)
+        return replace(Missing.of(Reason.NOT_GIVEN, detail="credentials file (--creds)"), state=EvidenceState.ABSENT)
     return Seen(tuple(claims), ", ".join(located.where for located in claims))
 
 

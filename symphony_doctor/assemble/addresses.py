@@ -13,7 +13,13 @@ from itertools import chain
 
 from msgspec import Struct
 
-from symphony_doctor.assemble.aliases import Listener, Probes, RoutesByNode, alias_candidates, self_route_candidates
+from symphony_doctor.assemble.aliases import (
+    Probes,
+    RouteListener,
+    RoutesByNode,
+    alias_candidates,
+    self_route_candidates,
+)
 from symphony_doctor.assemble.node_draft import NodeDraft
 from symphony_doctor.formats.nats.addresses import route_address
 from symphony_doctor.model.cluster import Node
@@ -25,7 +31,7 @@ from symphony_doctor.model.server import RouteGreeting
 from symphony_doctor.model.shared_host import taken_ports
 
 
-class Listed(Struct, frozen=True):
+class ListedRoute(Struct, frozen=True):
     """One configured route: ``host:port`` and where it is written."""
 
     address: str
@@ -40,7 +46,7 @@ class RouteMap(Struct, frozen=True):
     further node, each with the server name that answered there, or ``None``.
     """
 
-    listed: Mapping[str, tuple[Listed, ...]]
+    listed: Mapping[str, tuple[ListedRoute, ...]]
     targets: Mapping[str, str]
     expected: tuple[tuple[str, str | None], ...]
     shared: Mapping[str, tuple[str, ...]]
@@ -88,9 +94,11 @@ def map_routes(members: Iterable[NodeDraft], probes: Mapping[str, Evidence[Route
     return RouteMap(listed, targets, expected, aliases)
 
 
-def _configured_routes(members: list[NodeDraft]) -> tuple[dict[str, tuple[Listed, ...]], dict[str, frozenset[str]]]:
+def _configured_routes(
+    members: list[NodeDraft],
+) -> tuple[dict[str, tuple[ListedRoute, ...]], dict[str, frozenset[str]]]:
     """Return two tables by node: the routes that it lists, and only their addresses. Unknown lists are left out."""
-    listed: dict[str, tuple[Listed, ...]] = {}
+    listed: dict[str, tuple[ListedRoute, ...]] = {}
     addresses_by_node: dict[str, frozenset[str]] = {}
     for member in members:
         if (routes := _listed_routes(member)) is not None:
@@ -99,7 +107,7 @@ def _configured_routes(members: list[NodeDraft]) -> tuple[dict[str, tuple[Listed
     return listed, addresses_by_node
 
 
-def _route_listeners(members: list[NodeDraft], probes: Probes) -> list[Listener]:
+def _route_listeners(members: list[NodeDraft], probes: Probes) -> list[RouteListener]:
     """Return where each node listens for routes, if that is known. ``probes`` are the greetings at route addresses."""
     answering_names = {probe.value.server_name for probe in probes.values() if isinstance(probe, Seen)}
     listeners = (_route_listener(member, answering_names) for member in members)
@@ -110,7 +118,7 @@ def _resolve_directly(
     addresses: list[str],
     members: list[NodeDraft],
     routes_by_node: RoutesByNode,
-    listeners: list[Listener],
+    listeners: list[RouteListener],
     probes: Probes,
 ) -> tuple[dict[str, str], set[str]]:
     """Return the node at each address that a greeting or a configuration identifies, and the load balancers' addresses.
@@ -136,20 +144,20 @@ def _resolve_directly(
     return targets, balancers
 
 
-def _listed_routes(member: NodeDraft) -> tuple[Listed, ...] | None:
+def _listed_routes(member: NodeDraft) -> tuple[ListedRoute, ...] | None:
     """Return the configured routes of a node from its nats.config, or else from VARZ; ``None`` if they are unknown."""
     config = member.node.nats_config
     server = member.node.server
     if isinstance(config, Seen) and config.value.lacking("cluster.routes") is None:
         block = config.value.cluster
-        return tuple(Listed(route.address, route.where) for route in block.routes) if block else ()
+        return tuple(ListedRoute(route.address, route.where) for route in block.routes) if block else ()
     if isinstance(server, Seen):
         addresses = (route_address(url) for url in server.value.cluster_routes)
-        return tuple(Listed(format_address(*address), "VARZ") for address in addresses if address is not None)
+        return tuple(ListedRoute(format_address(*address), "VARZ") for address in addresses if address is not None)
     return None
 
 
-def _route_listener(member: NodeDraft, answering_names: set[str]) -> Listener | None:
+def _route_listener(member: NodeDraft, answering_names: set[str]) -> RouteListener | None:
     """Return where a node listens for routes, from its nats.config or else from VARZ; ``None`` if neither has a port.
 
     ``answering_names`` are the server names that have greeted the doctor at any route address.
@@ -162,12 +170,12 @@ def _route_listener(member: NodeDraft, answering_names: set[str]) -> Listener | 
         block = config.value.cluster
         listen = config.value.cluster.listen
         advertise = block.advertise.value if block.advertise else None
-        return Listener(member.node.name, names, listen.host, listen.port, advertise, has_answered)
+        return RouteListener(member.node.name, names, listen.host, listen.port, advertise, has_answered)
     if isinstance(server, Seen) and server.value.cluster_port:
         host = server.value.cluster_host
         specific_host = None if host in ALL_INTERFACES else host
         # ``None`` is the advertised address, which only nats.config shows
-        return Listener(member.node.name, names, specific_host, server.value.cluster_port, None, has_answered)
+        return RouteListener(member.node.name, names, specific_host, server.value.cluster_port, None, has_answered)
     return None
 
 
@@ -191,7 +199,11 @@ def _answering_node(
 
 
 def _is_balancer(
-    address: str, answering_node: str | None, routes_by_node: RoutesByNode, listeners: list[Listener], probes: Probes
+    address: str,
+    answering_node: str | None,
+    routes_by_node: RoutesByNode,
+    listeners: list[RouteListener],
+    probes: Probes,
 ) -> bool:
     """Tell whether an address is that of a load balancer, which has led the doctor to ``answering_node`` by chance.
 
@@ -215,7 +227,7 @@ def _is_only_route_of_all(address: str, routes_by_node: RoutesByNode) -> bool:
 
 
 def _node_by_configuration(
-    address: str, addresses: list[str], routes_by_node: RoutesByNode, listeners: list[Listener]
+    address: str, addresses: list[str], routes_by_node: RoutesByNode, listeners: list[RouteListener]
 ) -> str | None:
     """Return the node that advertises an address, or listens on its host and port, or is the only one with its port.
 
@@ -234,7 +246,7 @@ def _node_by_configuration(
     return None
 
 
-def _listeners_on_host(listeners: list[Listener], host: str) -> list[Listener]:
+def _listeners_on_host(listeners: list[RouteListener], host: str) -> list[RouteListener]:
     return [listener for listener in listeners if listener.host == host or listener.is_named(host)]
 
 
@@ -292,7 +304,7 @@ def _has_mistyped_port(node: Node, address: str) -> bool:
 
 
 def _resolve_by_elimination(
-    addresses: list[str], targets: dict[str, str], routes_by_node: RoutesByNode, listeners: list[Listener]
+    addresses: list[str], targets: dict[str, str], routes_by_node: RoutesByNode, listeners: list[RouteListener]
 ) -> None:
     """Find the node at each route address for which only one node is possible, and add it to ``targets``.
 
@@ -311,7 +323,7 @@ def _resolve_by_elimination(
 
 
 def _possible_nodes_at(
-    address: str, targets: Mapping[str, str], routes_by_node: RoutesByNode, listeners: list[Listener]
+    address: str, targets: Mapping[str, str], routes_by_node: RoutesByNode, listeners: list[RouteListener]
 ) -> list[str]:
     """Return the nodes to which a route address may lead.
 

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Mapping
 
 from msgspec import Struct
 
-from symphony_doctor.model.evidence import Evidence, Seen, State
+from symphony_doctor.model.evidence import Evidence, EvidenceState, Seen
 from symphony_doctor.model.server import RouteGreeting
 
 Probes = Mapping[str, "Evidence[RouteGreeting]"]
@@ -21,7 +21,7 @@ RoutesByNode = Mapping[str, frozenset[str]]
 """The addresses in cluster.routes of each node."""
 
 
-class Listener(Struct, frozen=True):
+class RouteListener(Struct, frozen=True):
     """The address at which a node listens for routes.
 
     ``host`` is ``None`` for all interfaces. ``answers`` is true if the node's server has responded to the doctor.
@@ -43,7 +43,7 @@ def alias_candidates(
     addresses: Iterable[str],
     targets: Mapping[str, str],
     routes_by_node: RoutesByNode,
-    listeners: list[Listener],
+    listeners: list[RouteListener],
     probes: Probes,
 ) -> dict[str, tuple[str, ...]]:
     """Return the nodes that each unresolved route address may be an alias of, for addresses with any candidate.
@@ -69,7 +69,7 @@ def self_route_candidates(
     unresolved: Iterable[str],
     targets: Mapping[str, str],
     routes_by_node: RoutesByNode,
-    listeners: list[Listener],
+    listeners: list[RouteListener],
     probes: Probes,
 ) -> dict[str, tuple[str, ...]]:
     """Return the unresolved addresses that may be a node's route to itself, each with that node.
@@ -101,7 +101,7 @@ def _candidates_in_shared_lists(
     unresolved: list[str],
     targets: Mapping[str, str],
     routes_by_node: RoutesByNode,
-    listeners: list[Listener],
+    listeners: list[RouteListener],
     probes: Probes,
 ) -> dict[str, tuple[str, ...]]:
     """Return the candidate nodes for unresolved addresses in a list of routes that several nodes have in common.
@@ -131,15 +131,15 @@ def _shared_route_lists(routes_by_node: RoutesByNode) -> set[frozenset[str]]:
 
 
 def _unreached_listeners(
-    routes: frozenset[str], targets: Mapping[str, str], routes_by_node: RoutesByNode, listeners: list[Listener]
-) -> list[Listener]:
+    routes: frozenset[str], targets: Mapping[str, str], routes_by_node: RoutesByNode, listeners: list[RouteListener]
+) -> list[RouteListener]:
     """Return the route ports of the nodes that have these ``routes``, but to which none of them is known to lead."""
     reached = _reached_nodes(routes, targets)
     sharing = [listener for listener in listeners if routes_by_node.get(listener.node) == routes]
     return [listener for listener in sharing if listener.node not in reached]
 
 
-def _has_node_without_address(listeners: list[Listener], candidates: Mapping[str, tuple[str, ...]]) -> bool:
+def _has_node_without_address(listeners: list[RouteListener], candidates: Mapping[str, tuple[str, ...]]) -> bool:
     """Tell whether the nodes of ``listeners`` can account for one more address, since each node has only one.
 
     If two addresses in ``candidates`` must already belong to two nodes, a third address belongs to some other node.
@@ -154,13 +154,13 @@ def _reached_nodes(addresses: Iterable[str], targets: Mapping[str, str]) -> set[
     return {targets[address] for address in addresses if address in targets}
 
 
-def _may_belong_to(address: str, listener: Listener, probes: Probes) -> bool:
+def _may_belong_to(address: str, listener: RouteListener, probes: Probes) -> bool:
     """Tell whether an address may belong to a listener: it has the same port, and its probe does not rule that out."""
     port = int(address.rpartition(":")[2])
     if port != listener.port:
         return False
     probe = probes.get(address)
-    has_probe_failed = probe is not None and not isinstance(probe, Seen) and probe.state is not State.NOT_ASKED
+    has_probe_failed = probe is not None and not isinstance(probe, Seen) and probe.state is not EvidenceState.NOT_ASKED
     if not has_probe_failed or not listener.answers:
         return True
     # the node runs, so its address would have responded, unless the doctor cannot reach any route port

@@ -16,7 +16,7 @@ from symphony_doctor.assemble.missing_reasons import as_unknown
 from symphony_doctor.model.certificate import Certificate, Port, PortCertificate
 from symphony_doctor.model.cluster import Node
 from symphony_doctor.model.configuration import NatsConfig
-from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen, State
+from symphony_doctor.model.evidence import Evidence, EvidenceState, Missing, Reason, Seen
 from symphony_doctor.model.lookup import items_of
 from symphony_doctor.model.server import RouteGreeting
 
@@ -32,7 +32,9 @@ def route_tls(node: Node, route_probes: Iterable[Evidence[RouteGreeting]]) -> Ev
     config = node.nats_config
     if isinstance(config, Missing):
         # nothing is known, so return the more useful reason. An absent file does not show that TLS is off
-        was_only_server_asked = node.server.state is not State.NOT_ASKED and config.state is State.NOT_ASKED
+        was_only_server_asked = (
+            node.server.state is not EvidenceState.NOT_ASKED and config.state is EvidenceState.NOT_ASKED
+        )
         return node.server if was_only_server_asked else as_unknown(config)
     return _route_tls_in_file(config)
 
@@ -119,7 +121,7 @@ def _why_certificate_is_unknown(port: Port, entries: list[PortCertificate]) -> l
     if not entries:
         return [PortCertificate(port, "", Missing.of(Reason.UNKNOWN, detail=f"the certificate of the {port} port"))]
     # a read that failed says more than one that was not asked for
-    tried_entries = [entry for entry, reason in failures if reason.state is not State.NOT_ASKED]
+    tried_entries = [entry for entry, reason in failures if reason.state is not EvidenceState.NOT_ASKED]
     return (tried_entries or entries)[:1]
 
 
@@ -165,5 +167,5 @@ def _unless_absent(missing: Missing) -> bool | None:
 
 def _why_nothing_is_known(node: Node) -> Missing:
     reasons = [reason for reason in (node.greeting, node.nats_config, node.server) if isinstance(reason, Missing)]
-    tried = [reason for reason in reasons if reason.state is not State.NOT_ASKED]
+    tried = [reason for reason in reasons if reason.state is not EvidenceState.NOT_ASKED]
     return as_unknown((tried or reasons)[0])

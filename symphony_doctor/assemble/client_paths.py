@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterable
 from itertools import chain
 
-from symphony_doctor.assemble.scope import Scope
+from symphony_doctor.assemble.scope import RunScope
 from symphony_doctor.model.client_path import ClientPath
 from symphony_doctor.model.evidence import Evidence, Reason, Seen
 from symphony_doctor.sources.observation import WalkedPaths
 
 
-def client_paths(walked: Iterable[WalkedPaths], scope: Scope) -> Evidence[tuple[ClientPath, ...]]:
+def client_paths(walked: Iterable[WalkedPaths], scope: RunScope) -> Evidence[tuple[ClientPath, ...]]:
     """Return one result for each path that clients take, or the reason why no path was tested.
 
     If several machines have tested a path, one that could connect counts, and of those one that saw a failure.

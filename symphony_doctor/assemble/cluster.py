@@ -19,7 +19,7 @@ from symphony_doctor.model.jetstream import Stream, StreamConfig, StreamDirector
 from symphony_doctor.model.keys import keys_trusted_by
 from symphony_doctor.model.lookup import items_of, reported_consumers
 from symphony_doctor.model.policy import SYSTEM_BUCKETS
-from symphony_doctor.model.unloaded import unloaded_copies
+from symphony_doctor.model.unloaded import unloaded_replicas
 
 
 def build_cluster(nodes: Iterable[Node], observed_at: float) -> Cluster:
@@ -232,7 +232,7 @@ def _with_unloaded(
 
     Their configuration comes from the first directory that has one, and they have no state.
     """
-    assigned_nodes = unloaded_copies(nodes)
+    assigned_nodes = unloaded_replicas(nodes)
     if not assigned_nodes:
         return streams
     unlisted_keys = assigned_nodes.keys() - {(stream.account, stream.name) for stream in streams}

@@ -12,7 +12,7 @@ from symphony_doctor.assemble.missing_reasons import as_unknown
 from symphony_doctor.formats.host_port import host_port
 from symphony_doctor.model.certificate import Port
 from symphony_doctor.model.cluster import Node
-from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen, State
+from symphony_doctor.model.evidence import Evidence, EvidenceState, Missing, Reason, Seen
 from symphony_doctor.model.listeners import ALL_INTERFACES, DEFAULT_UI_PORT, Listeners
 
 
@@ -118,6 +118,6 @@ def _client_port(node: Node) -> Evidence[int]:
 def _why_port_is_unknown(node: Node) -> Missing:
     """Return why neither the server nor nats.config gives a port. A failed read of the file is the best reason."""
     files = node.nats_config
-    if isinstance(files, Missing) and files.state is not State.NOT_ASKED:
+    if isinstance(files, Missing) and files.state is not EvidenceState.NOT_ASKED:
         return as_unknown(files)
     return node.server if isinstance(node.server, Missing) else Missing.of(Reason.UNKNOWN, detail="the port")

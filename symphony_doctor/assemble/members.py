@@ -32,7 +32,7 @@ from msgspec.structs import replace
 from symphony_doctor.assemble.addresses import RouteMap, lacks_route_port, split
 from symphony_doctor.assemble.foreign import stored_peers
 from symphony_doctor.assemble.node_draft import NodeDraft, drafts_from_files, empty_draft, with_absent_pods
-from symphony_doctor.assemble.scope import Scope
+from symphony_doctor.assemble.scope import RunScope
 from symphony_doctor.formats.nats.addresses import route_address
 from symphony_doctor.model.certificate import Port
 from symphony_doctor.model.cluster import Node
@@ -59,7 +59,7 @@ def find_members(
     files: Iterable[NodeFiles],
     answers: Iterable[ServerAnswers],
     unreachable: frozenset[str],
-    scope: Scope,
+    scope: RunScope,
     foreign: frozenset[str] = frozenset(),
 ) -> list[NodeDraft]:
     """Return a node for each directory, each server that answered, and each server that another has a route to.
@@ -79,7 +79,7 @@ def find_members(
     return members
 
 
-def _assign_answers(members: list[NodeDraft], answers: Iterable[ServerAnswers], scope: Scope) -> None:
+def _assign_answers(members: list[NodeDraft], answers: Iterable[ServerAnswers], scope: RunScope) -> None:
     """Add the result from each client address to the node that it belongs to, changing ``members`` in place.
 
     The servers that match a node directly come first, then the remaining servers, then the addresses that failed.
@@ -221,7 +221,7 @@ def with_ui(members: list[NodeDraft], answers: Iterable[UiAnswers]) -> list[Node
 
 
 def with_expected(
-    members: list[NodeDraft], routes: RouteMap, answers: Iterable[ServerAnswers], scope: Scope
+    members: list[NodeDraft], routes: RouteMap, answers: Iterable[ServerAnswers], scope: RunScope
 ) -> list[NodeDraft]:
     """Add the nodes that are known only from a route address, or from a given client address that does not respond.
 
@@ -418,7 +418,9 @@ def _without_domain(address: str) -> str:
     return address if is_address(host) else format_address(host.partition(".")[0], port)
 
 
-def _with_silent_addresses(members: list[NodeDraft], answers: Iterable[ServerAnswers], scope: Scope) -> list[NodeDraft]:
+def _with_silent_addresses(
+    members: list[NodeDraft], answers: Iterable[ServerAnswers], scope: RunScope
+) -> list[NodeDraft]:
     """Return the nodes, with the failures of the given client addresses that did not respond and belong to no node.
 
     One such address and one node without a client address are matched. With several, each node without an address gets
@@ -499,7 +501,7 @@ def _in_directory(members: list[NodeDraft], indexes: list[int], directory: str |
 
 
 def _assign_unmatched_servers(
-    members: list[NodeDraft], servers: list[_NamedAnswers], silent_directories: frozenset[str], scope: Scope
+    members: list[NodeDraft], servers: list[_NamedAnswers], silent_directories: frozenset[str], scope: RunScope
 ) -> None:
     """Assign the servers that no nats.config names to a directory, or else append them to ``members`` as further nodes.
 
@@ -731,7 +733,7 @@ def _answers_that_node_lacks(node: Node, answered: ServerAnswers) -> dict[str, A
 
 
 def _add_routed_servers(
-    members: list[NodeDraft], unreachable: frozenset[str], foreign: frozenset[str], scope: Scope
+    members: list[NodeDraft], unreachable: frozenset[str], foreign: frozenset[str], scope: RunScope
 ) -> None:
     """Append to ``members`` the servers that have not answered, but to which another server has a route.
 
@@ -769,7 +771,7 @@ def _match_with_unread_directories(members: list[NodeDraft], lost_servers: froze
     return lost_servers
 
 
-def _expected_node(name: str, known_from: tuple[str, ...], scope: Scope) -> NodeDraft:
+def _expected_node(name: str, known_from: tuple[str, ...], scope: RunScope) -> NodeDraft:
     return NodeDraft(empty_draft(name, known_from, scope), name if "nats" in known_from else None)
 
 

@@ -28,7 +28,7 @@ from symphony_doctor.assemble.members import is_unplaced
 from symphony_doctor.assemble.missing_reasons import better_reason, missing_from_config
 from symphony_doctor.assemble.node_data import NodeData, streams_of
 from symphony_doctor.assemble.node_draft import NodeDraft, logged_name
-from symphony_doctor.assemble.scope import Scope
+from symphony_doctor.assemble.scope import RunScope
 from symphony_doctor.assemble.server_state import fading_servers, server_state_of, still_loading, without_server_answers
 from symphony_doctor.model.accounts import Account
 from symphony_doctor.model.certificate import Certificate
@@ -53,7 +53,7 @@ def merge_nodes(
     shown: Mapping[str, Evidence[Certificate]],
     pack: Evidence[tuple[Token, ...]] | None,
     unreachable: Collection[str],
-    scope: Scope,
+    scope: RunScope,
     listings: Iterable[StreamListing] = (),
 ) -> tuple[Node, ...]:
     """Complete each node with the values that several sources can supply, and return the nodes sorted by name.

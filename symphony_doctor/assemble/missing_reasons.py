@@ -5,7 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from symphony_doctor.model.cluster import Node
-from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen, State
+from symphony_doctor.model.evidence import Evidence, EvidenceState, Missing, Reason, Seen
 
 
 def missing_from_config(node: Node, key: str) -> Missing:
@@ -18,7 +18,7 @@ def missing_from_config(node: Node, key: str) -> Missing:
 
 def as_unknown(missing: Missing) -> Missing:
     """Treat an absent file as unreadable, because the node's settings are then unknown."""
-    return replace(missing, state=State.UNREADABLE) if missing.is_absence else missing
+    return replace(missing, state=EvidenceState.UNREADABLE) if missing.is_absence else missing
 
 
 def better_reason(live: Evidence[object], files: Missing) -> Missing:
@@ -26,8 +26,8 @@ def better_reason(live: Evidence[object], files: Missing) -> Missing:
 
     A read that failed says more than one that was not asked for. If neither was asked for, both reasons are joined.
     """
-    if not isinstance(live, Missing) or files.state is not State.NOT_ASKED:
+    if not isinstance(live, Missing) or files.state is not EvidenceState.NOT_ASKED:
         return files
-    if live.state is not State.NOT_ASKED:
+    if live.state is not EvidenceState.NOT_ASKED:
         return live
-    return Missing(State.NOT_ASKED, ", and ".join(dict.fromkeys((files.why, live.why))))
+    return Missing(EvidenceState.NOT_ASKED, ", and ".join(dict.fromkeys((files.why, live.why))))

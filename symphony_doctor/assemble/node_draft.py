@@ -9,7 +9,7 @@ from pathlib import PurePath
 from msgspec import Struct
 from msgspec.structs import replace
 
-from symphony_doctor.assemble.scope import Scope
+from symphony_doctor.assemble.scope import RunScope
 from symphony_doctor.model.cluster import Node
 from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.listeners import LOOPBACK_HOSTS
@@ -37,7 +37,7 @@ class NodeDraft(Struct, frozen=True):
     host: str = ""
 
 
-def drafts_from_files(given: Iterable[NodeFiles], scope: Scope) -> list[NodeDraft]:
+def drafts_from_files(given: Iterable[NodeFiles], scope: RunScope) -> list[NodeDraft]:
     """Return a node for each directory, with a unique name.
 
     The name is the one that the operator gave, else its server name, else its host, else the name of its directory. A
@@ -97,7 +97,7 @@ def with_files(node: Node, files: NodeFiles) -> Node:
     )
 
 
-def empty_draft(name: str, known_from: tuple[str, ...], scope: Scope) -> Node:
+def empty_draft(name: str, known_from: tuple[str, ...], scope: RunScope) -> Node:
     """Return a node of which nothing is known but that it is there."""
     return replace(
         Node(name, known_from),

@@ -7,7 +7,7 @@ from msgspec import Struct
 from symphony_doctor.model.evidence import Missing, Reason
 
 
-class Scope(Struct, frozen=True):
+class RunScope(Struct, frozen=True):
     """The sources that a run was asked to use. They decide which reason is given for evidence that was not read."""
 
     network: bool = True

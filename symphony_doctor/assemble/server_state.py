@@ -9,10 +9,10 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from symphony_doctor.assemble.scope import Scope
+from symphony_doctor.assemble.scope import RunScope
 from symphony_doctor.model import timing
 from symphony_doctor.model.cluster import Node
-from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen, State
+from symphony_doctor.model.evidence import Evidence, EvidenceState, Missing, Reason, Seen
 from symphony_doctor.model.log import Log
 from symphony_doctor.model.lookup import meta_view
 from symphony_doctor.model.raft import peer_id
@@ -28,7 +28,7 @@ def without_server_answers(node: Node, running: Running) -> Node:
     changes: dict[str, Evidence[object]] = {}
     for kind in SYSTEM_ANSWERS:
         answer = getattr(node, kind)
-        if isinstance(answer, Missing) and answer.state is not State.NOT_ASKED:
+        if isinstance(answer, Missing) and answer.state is not EvidenceState.NOT_ASKED:
             changes[kind] = server_down
     return replace(node, **changes)
 
@@ -121,7 +121,7 @@ def server_state_of(
     *,
     are_routes_unknown: bool,
     does_any_server_answer: bool,
-    scope: Scope,
+    scope: RunScope,
 ) -> Evidence[Running]:
     """Return whether the server of a node is up or down, or the reason why that is unknown.
 
@@ -161,7 +161,9 @@ def server_state_of(
 def _failed_connections(node: Node, route_probes: list[Evidence[RouteGreeting]]) -> list[Missing]:
     """Return the connections to a node's client port and route addresses that the doctor tried without success."""
     attempts = (node.greeting, *route_probes)
-    return [attempt for attempt in attempts if isinstance(attempt, Missing) and attempt.state is not State.NOT_ASKED]
+    return [
+        attempt for attempt in attempts if isinstance(attempt, Missing) and attempt.state is not EvidenceState.NOT_ASKED
+    ]
 
 
 def _hangs(failures: list[Missing]) -> bool:
@@ -183,7 +185,7 @@ def _up_by_routes(
 def _state_by_failures(
     node: Node,
     route_probes: list[Evidence[RouteGreeting]],
-    scope: Scope,
+    scope: RunScope,
     *,
     are_routes_unknown: bool,
     does_any_server_answer: bool,
@@ -207,7 +209,7 @@ def _state_by_failures(
 def _inconclusive_failure(node: Node, failures: list[Missing]) -> Missing | None:
     """Return the first failed connection that leaves open whether a server is down, or ``None``."""
     for attempt in (node.server, *failures):
-        if isinstance(attempt, Missing) and attempt.state is State.INTERRUPTED:
+        if isinstance(attempt, Missing) and attempt.state is EvidenceState.INTERRUPTED:
             return attempt
     # a port that timed out after its TLS handshake has a process behind it
     return next((failure for failure in failures if failure.reason is Reason.TIMED_OUT), None)
@@ -224,11 +226,13 @@ def _state_without_route(node: Node) -> Evidence[Running]:
 def _is_out_of_reach(node: Node, route_probes: list[Evidence[RouteGreeting]]) -> bool:
     """Tell whether nothing has tested a node's ports, because this machine cannot reach them and SSH does not help."""
     attempts = (node.greeting, *route_probes)
-    untested = [attempt for attempt in attempts if isinstance(attempt, Missing) and attempt.state is State.NOT_ASKED]
+    untested = [
+        attempt for attempt in attempts if isinstance(attempt, Missing) and attempt.state is EvidenceState.NOT_ASKED
+    ]
     return len(untested) == len(attempts) and any(attempt.reason is Reason.NOT_FORWARDED for attempt in untested)
 
 
-def _why_unasked(node: Node, scope: Scope) -> Missing:
+def _why_unasked(node: Node, scope: RunScope) -> Missing:
     return node.greeting if scope.network and isinstance(node.greeting, Missing) else scope.no_greeting
 
 

@@ -19,12 +19,12 @@ import msgspec
 from msgspec import Struct
 
 from symphony_doctor.backup import live_messages
-from symphony_doctor.backup.message_catalog import MessageCatalog, Selection
-from symphony_doctor.formats.nats.api_responses import State, StreamInfo
+from symphony_doctor.backup.message_catalog import MessageCatalog, MessageSelection
+from symphony_doctor.formats.nats.api_responses import StreamContents, StreamInfo
 from symphony_doctor.formats.nats.archive_writing import TarWriter, write_entries
 from symphony_doctor.formats.nats.buckets import Bucket, chunks_of_object
 from symphony_doctor.formats.nats.stream_archive import Archive, ArchiveEntry, Span
-from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.jetstream.client import JetStreamClient
 from symphony_doctor.jetstream.concurrency import for_each
 from symphony_doctor.jetstream.errors import RequestFailed
 from symphony_doctor.model.words import first_few, plural
@@ -38,7 +38,7 @@ _SHRINK_WAIT_SECONDS: Final = 10.0
 """Seconds after which a selection only has to fit the stream's limits, even if the stream never was that large."""
 
 
-class CaughtUp(Struct, frozen=True):
+class CompletedArchive(Struct, frozen=True):
     """The counts of a completed archive, by their names in STREAM.INFO. ``gap`` describes any data that it lacks."""
 
     state: dict[str, Any]
@@ -50,7 +50,7 @@ class CatchUp:
 
     def __init__(
         self,
-        client: JetStream,
+        client: JetStreamClient,
         stream: StreamInfo,
         archive: Archive,
         last: int,
@@ -79,7 +79,7 @@ class CatchUp:
         self._peak_size = stream.state.bytes
         """the most bytes that the live stream has reported"""
 
-    async def run(self, write: Callable[[bytes], object]) -> CaughtUp:
+    async def run(self, write: Callable[[bytes], object]) -> CompletedArchive:
         """Add the keys that a bucket's snapshot lacks from the live stream, and pass the new archive to ``write``.
 
         Each round reads what the stream has got since the last one, and selects the messages to save. The rounds end
@@ -103,7 +103,7 @@ class CatchUp:
             # only a key that every listing has can have existed during the whole backup
             missing = missing & selection.missing
         state = await asyncio.to_thread(self._write, selection, write)
-        return CaughtUp(state, self._describe_gap(selection, missing))
+        return CompletedArchive(state, self._describe_gap(selection, missing))
 
     def _read_archive(self) -> None:
         """Add the messages of the snapshot to the catalog."""
@@ -111,7 +111,7 @@ class CatchUp:
             self._catalog.add(message, span)
             self._blocks.append(block)
 
-    async def _run_round(self) -> Selection:
+    async def _run_round(self) -> MessageSelection:
         """Read the messages that the live stream has got since the last round, and return the messages to save.
 
         The catalog is the table of all messages that were read so far. A key that the stream lists, but for which
@@ -146,7 +146,7 @@ class CatchUp:
     def _bucket(self) -> Bucket:
         return Bucket(self._stream.name)
 
-    def _note_state(self, state: State) -> None:
+    def _note_state(self, state: StreamContents) -> None:
         """Track the stream's largest size. Raises ``RequestFailed`` if its last sequence has gone backwards."""
         if state.last_seq < max(self._read_until, self._stream.state.last_seq):
             raise RequestFailed(RECREATED)
@@ -217,7 +217,7 @@ class CatchUp:
         self._highest_sequence = max(self._highest_sequence, message.sequence)
         self._advance(size)
 
-    def _describe_gap(self, selection: Selection, missing: set[str]) -> str:
+    def _describe_gap(self, selection: MessageSelection, missing: set[str]) -> str:
         """Return why a restore of the selected messages would not have every key; empty if it would.
 
         ``missing`` has the subjects of the keys for which no round of reading has found a value.
@@ -231,7 +231,7 @@ class CatchUp:
                 return f"the values that were read while clients wrote exceed {limit}, so a restore drops the oldest"
         return ""
 
-    def _write(self, selection: Selection, write: Callable[[bytes], object]) -> dict[str, Any]:
+    def _write(self, selection: MessageSelection, write: Callable[[bytes], object]) -> dict[str, Any]:
         """Write the completed archive of a bucket, with only the selected messages, and return its counts.
 
         The catalog is a table with a row for each message that was read. Its first rows are those of the snapshot,
@@ -266,7 +266,7 @@ class CatchUp:
             self._spool.seek(span.start)
             yield msgspec.msgpack.decode(self._spool.read(span.end - span.start), type=ArchiveEntry)
 
-    def _state_of(self, selection: Selection) -> dict[str, Any]:
+    def _state_of(self, selection: MessageSelection) -> dict[str, Any]:
         """Return the state that STREAM.INFO would report for a stream with only the selected messages."""
         catalog = self._catalog
         # the catalog has a row for each message; the rows of a subject are sorted by sequence

@@ -14,13 +14,13 @@ from msgspec import Struct
 from symphony_doctor.atomic_files import writing
 from symphony_doctor.backup.catch_up import CatchUp
 from symphony_doctor.backup.tar_repair import repair_tar, skipped_blocks
-from symphony_doctor.formats.nats.api_responses import State, StreamInfo
+from symphony_doctor.formats.nats.api_responses import StreamContents, StreamInfo
 from symphony_doctor.formats.nats.buckets import Bucket, has_keys
 from symphony_doctor.formats.nats.s2 import S2Error
 from symphony_doctor.formats.nats.stream_archive import TAR, Archive
-from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.jetstream.client import JetStreamClient
 from symphony_doctor.jetstream.errors import RequestFailed
-from symphony_doctor.jetstream.snapshots import Head
+from symphony_doctor.jetstream.snapshots import SnapshotHeader
 from symphony_doctor.model.server_versions import NEW_ARCHIVES
 
 Advance = Callable[[int], None]
@@ -31,7 +31,7 @@ class Draft(Struct):
     """An archive that is not final yet. ``kind`` is its later file name, and ``digest`` is empty if unknown."""
 
     path: Path
-    head: Head
+    head: SnapshotHeader
     kind: str
     digest: str = ""
     method: Literal["snapshot", "messages"] = "snapshot"
@@ -46,7 +46,7 @@ def makes_tar(stream: StreamInfo) -> bool:
     return stream.version not in NEW_ARCHIVES
 
 
-async def can_do_without_snapshot(client: JetStream, before: StreamInfo) -> bool:
+async def can_do_without_snapshot(client: JetStreamClient, before: StreamInfo) -> bool:
     """Tell whether a bucket is to be read message by message after an aborted snapshot. Raises ``RequestFailed``.
 
     A server before 2.15 aborts when clients empty a block that it has yet to read. That would happen again.
@@ -60,7 +60,9 @@ async def can_do_without_snapshot(client: JetStream, before: StreamInfo) -> bool
     return _has_removed(before.state, after.state)
 
 
-async def complete(client: JetStream, draft: Draft, before: StreamInfo, after: StreamInfo, advance: Advance) -> None:
+async def complete(
+    client: JetStreamClient, draft: Draft, before: StreamInfo, after: StreamInfo, advance: Advance
+) -> None:
     """Correct a received snapshot, the ``draft``, for the writes of clients while the server was sending it.
 
     ``before`` and ``after`` are the stream as it was read before and after the snapshot. A tar file gets the blocks
@@ -85,7 +87,7 @@ async def complete(client: JetStream, draft: Draft, before: StreamInfo, after: S
 
 
 async def _repair_blocks(
-    client: JetStream, draft: Draft, stream_name: str, last_seq: int, advance: Advance, *, is_bucket: bool
+    client: JetStreamClient, draft: Draft, stream_name: str, last_seq: int, advance: Advance, *, is_bucket: bool
 ) -> None:
     """Rewrite a snapshot's tar file if the server has skipped blocks up to ``last_seq``, or if it is of a bucket.
 
@@ -101,7 +103,7 @@ async def _repair_blocks(
 
 
 async def _add_missing_keys(
-    client: JetStream, draft: Draft, stream: StreamInfo, last_seq: int, advance: Advance
+    client: JetStreamClient, draft: Draft, stream: StreamInfo, last_seq: int, advance: Advance
 ) -> None:
     """Rewrite a bucket's snapshot, which ends at ``last_seq``, with the keys that only the live stream has.
 
@@ -112,7 +114,7 @@ async def _add_missing_keys(
         archive = await asyncio.to_thread(Archive, file)
         with _replacing(draft, advance) as write:
             result = await CatchUp(client, stream, archive, last_seq, spool, advance).run(write)
-    draft.head = Head(draft.head.config, draft.head.state | result.state)
+    draft.head = SnapshotHeader(draft.head.config, draft.head.state | result.state)
     draft.gap = result.gap
 
 
@@ -132,7 +134,7 @@ def _is_exact(draft: Draft, before: StreamInfo, after: StreamInfo) -> bool:
     return not can_have_unfinished_upload and not can_revive_messages
 
 
-def _has_removed(before: State, after: State) -> bool:
+def _has_removed(before: StreamContents, after: StreamContents) -> bool:
     """Tell whether a stream has removed a message between two states."""
     published = after.last_seq - before.last_seq
     growth = after.messages - before.messages

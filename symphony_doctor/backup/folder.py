@@ -23,7 +23,7 @@ from symphony_doctor.formats.backup_manifest import (
     INCOMPLETE,
     MANIFEST,
     PARTIAL,
-    Manifest,
+    BackupManifest,
     SavedStream,
     checksum_of,
     is_safe_path,
@@ -150,7 +150,7 @@ class OpenFolder:
             return None
         return replace(stream, meta=meta, archive=archive, is_linked=True)
 
-    def finish(self, manifest: Manifest) -> Backup:
+    def finish(self, manifest: BackupManifest) -> Backup:
         """Sync the folder, write its manifest, and give it its final name, with a suffix if it is incomplete."""
         seal(self.path, manifest)
         suffix = "" if manifest.is_whole else INCOMPLETE
@@ -159,7 +159,7 @@ class OpenFolder:
         return Backup(final, manifest)
 
 
-def seal(folder: Path, manifest: Manifest) -> None:
+def seal(folder: Path, manifest: BackupManifest) -> None:
     """Make a folder a backup: remove stray files, sync the others, and then write the manifest. Raises ``OSError``."""
     content = write_manifest(manifest)
     # this raises an error for a manifest that a restore would reject

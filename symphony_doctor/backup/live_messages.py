@@ -13,9 +13,9 @@ from typing import Final
 
 from msgspec import Struct
 
-from symphony_doctor.formats.nats.api_responses import Message, Replicated, State
+from symphony_doctor.formats.nats.api_responses import Replicated, StoredStreamMessage, StreamContents
 from symphony_doctor.formats.nats.stream_archive import ArchiveEntry
-from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.jetstream.client import JetStreamClient
 from symphony_doctor.jetstream.concurrency import AT_ONCE, for_each
 
 _IN_FLIGHT_BYTES: Final = 16 * 1024 * 1024
@@ -28,7 +28,7 @@ _PAGE_OVERLAP: Final = 0.05
 """The share of a page of subjects that the next one repeats."""
 
 
-class _SubjectsState(State, frozen=True):
+class _SubjectsState(StreamContents, frozen=True):
     subjects: dict[str, int] | None = None
 
 
@@ -37,19 +37,19 @@ class _SubjectsPage(Replicated, frozen=True):
     total: int = 0
 
 
-class Listing(Struct, frozen=True):
+class SubjectListing(Struct, frozen=True):
     """The number of messages on each subject, and the ``state`` of the stream just before they were counted."""
 
-    state: State
+    state: StreamContents
     counts: dict[str, int]
 
 
-def requests_at_once(client: JetStream) -> int:
+def requests_at_once(client: JetStreamClient) -> int:
     """Return how many messages may be requested concurrently, given the server's largest payload."""
     return max(1, min(AT_ONCE, _IN_FLIGHT_BYTES // client.max_payload))
 
 
-async def list_subjects(client: JetStream, stream: str, pattern: str = ">") -> Listing:
+async def list_subjects(client: JetStreamClient, stream: str, pattern: str = ">") -> SubjectListing:
     """Return the number of messages on each subject of a stream that matches the ``pattern``.
 
     A server returns the subjects in pages, and clients can remove some between two requests. The pages are read with
@@ -61,7 +61,7 @@ async def list_subjects(client: JetStream, stream: str, pattern: str = ">") -> L
         return await client.read(f"$JS.API.STREAM.INFO.{stream}", _SubjectsPage, body)
 
     page = await read_page(0)
-    listing = Listing(page.state, page.state.subjects or {})
+    listing = SubjectListing(page.state, page.state.subjects or {})
     listed_end_offset = len(listing.counts)
     overlap = math.ceil(listed_end_offset * _PAGE_OVERLAP)
     while 0 < listed_end_offset < page.total:
@@ -81,17 +81,19 @@ async def list_subjects(client: JetStream, stream: str, pattern: str = ">") -> L
     return listing
 
 
-async def last_message(client: JetStream, stream: str, subject: str) -> ArchiveEntry | None:
+async def last_message(client: JetStreamClient, stream: str, subject: str) -> ArchiveEntry | None:
     """Return the newest message of a subject."""
     return _as_entry(await client.message(stream, subject))
 
 
-async def next_message(client: JetStream, stream: str, sequence: int, subject: str = ">") -> ArchiveEntry | None:
+async def next_message(client: JetStreamClient, stream: str, sequence: int, subject: str = ">") -> ArchiveEntry | None:
     """Return the first message of a subject that has this sequence or a higher one."""
     return _as_entry(await client.message(stream, sequence, next_of=subject))
 
 
-async def read_in_order(client: JetStream, stream: str, first: int, last: int) -> AsyncIterator[list[ArchiveEntry]]:
+async def read_in_order(
+    client: JetStreamClient, stream: str, first: int, last: int
+) -> AsyncIterator[list[ArchiveEntry]]:
     """Yield batches of the messages from the sequence ``first`` to ``last``, in order.
 
     The messages of a batch are requested concurrently. Batches grow while the messages are small and have few gaps.
@@ -117,7 +119,7 @@ async def read_in_order(client: JetStream, stream: str, first: int, last: int) -
 
 
 async def read_unordered(
-    client: JetStream, stream: str, sequences: range, receive: Callable[[ArchiveEntry], None], subject: str = ">"
+    client: JetStreamClient, stream: str, sequences: range, receive: Callable[[ArchiveEntry], None], subject: str = ">"
 ) -> None:
     """Pass the messages of a range to ``receive``. Unlike ``read_in_order``, this stays fast among many gaps.
 
@@ -139,7 +141,7 @@ async def read_unordered(
     await for_each(read_slice, slice_starts, requests_at_once(client))
 
 
-def _as_entry(message: Message | None) -> ArchiveEntry | None:
+def _as_entry(message: StoredStreamMessage | None) -> ArchiveEntry | None:
     """Convert a message from the JetStream API to an entry of an archive."""
     if message is None:
         return None

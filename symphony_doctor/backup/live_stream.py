@@ -10,8 +10,8 @@ from msgspec import Struct
 
 from symphony_doctor.backup.restore.sources import positions
 from symphony_doctor.formats.backup_manifest import SavedConsumer
-from symphony_doctor.formats.nats.api_responses import ConsumerInfo, Page, StreamInfo
-from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.formats.nats.api_responses import ConsumerInfo, ListPage, StreamInfo
+from symphony_doctor.jetstream.client import JetStreamClient
 from symphony_doctor.model import timing
 from symphony_doctor.safety.ledger import is_durable
 
@@ -63,7 +63,7 @@ class LiveStream(Struct, frozen=True):
         return "" if self.unanswered else hashlib.sha256(content).hexdigest()
 
 
-async def read_stream(client: JetStream, name: str, seconds: float = ELECTION_SECONDS) -> LiveStream:
+async def read_stream(client: JetStreamClient, name: str, seconds: float = ELECTION_SECONDS) -> LiveStream:
     """Query the state of a stream, its online consumers, and the position that each of its sources has reached.
 
     Consumers that do not respond are named in ``unanswered``, unless they are known to be ephemeral. ``seconds`` is
@@ -75,7 +75,7 @@ async def read_stream(client: JetStream, name: str, seconds: float = ELECTION_SE
     if not info.state.consumer_count:
         return LiveStream(info, positions=source_positions)
     listed_consumers, unanswered = await client.pages(
-        f"$JS.API.CONSUMER.LIST.{name}", Page[ConsumerInfo], ELECTION_SECONDS
+        f"$JS.API.CONSUMER.LIST.{name}", ListPage[ConsumerInfo], ELECTION_SECONDS
     )
     # an offline consumer can be listed too, with its configuration and without a name
     ephemeral_names = {consumer.config.get("name") for consumer in listed_consumers if not is_durable(consumer.config)}

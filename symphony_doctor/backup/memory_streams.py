@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from symphony_doctor.backup.live_stream import LiveStream
 from symphony_doctor.formats.nats.api_responses import Sequences
 from symphony_doctor.formats.nats.stream_archive import Archive, ArchiveEntry
-from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.jetstream.client import JetStreamClient
 from symphony_doctor.jetstream.closing import is_trial
 from symphony_doctor.jetstream.errors import RequestFailed, RequestUncertain, failing_as
 from symphony_doctor.polling import poll
@@ -86,7 +86,7 @@ def _position_document(position: Sequences, last_seq: int) -> dict[str, int]:
     return {"consumer_seq": position.consumer_seq, "stream_seq": min(position.stream_seq, last_seq)}
 
 
-async def replay(client: JetStream, config: Mapping[str, Any], file: BinaryIO) -> None:
+async def replay(client: JetStreamClient, config: Mapping[str, Any], file: BinaryIO) -> None:
     """Restore a stream in memory from a stream.arc.s2 ``file``: create the stream, and publish each unexpired message.
 
     This is for servers before NATS 2.15, which cannot load such a stream. Each message keeps its sequence, but gets
@@ -169,7 +169,7 @@ def _start_sequence(archive: Archive, first_seq: int) -> int:
 class _Fillers:
     """The empty messages that use up the sequences of deleted ones in a replay, because a server skips none."""
 
-    def __init__(self, client: JetStream, config: Mapping[str, Any], predecessors: _Predecessors) -> None:
+    def __init__(self, client: JetStreamClient, config: Mapping[str, Any], predecessors: _Predecessors) -> None:
         """Prepare to publish empty messages in place of the deleted ones of the stream with this ``config``.
 
         ``predecessors`` has the subjects and IDs that the ``Nats-Expected-`` headers of later messages require of them.
@@ -233,7 +233,9 @@ class _Fillers:
             await self._client.change(f"$JS.API.STREAM.MSG.DELETE.{self._stream}", object, {"seq": sequence})
 
 
-async def _publish(client: JetStream, name: str, sequence: int, subject: bytes, headers: bytes, data: bytes) -> None:
+async def _publish(
+    client: JetStreamClient, name: str, sequence: int, subject: bytes, headers: bytes, data: bytes
+) -> None:
     """Publish a saved message to the stream ``name`` that is being restored, so that it is stored with ``sequence``.
 
     If the server refuses the message, it is sent again with its ``Nats-Expected-`` headers disabled. If the server

@@ -10,12 +10,12 @@ from typing import Any
 
 from msgspec import Struct
 
-from symphony_doctor.backup.live_messages import Listing
+from symphony_doctor.backup.live_messages import SubjectListing
 from symphony_doctor.formats.nats.buckets import Chunks, chunks_of_object, is_chunk_subject
 from symphony_doctor.formats.nats.stream_archive import ArchiveEntry, Span
 
 
-class Selection(Struct, frozen=True):
+class MessageSelection(Struct, frozen=True):
     """The rows of a catalog that a backup keeps, by subject. ``size`` is the bytes that a server counts for them."""
 
     rows: dict[bytes, Sequence[int]]
@@ -102,7 +102,7 @@ class MessageCatalog:
         subject = versions[description.sequence].subject
         versions[description.sequence] = Chunks(subject, self.count(subject))
 
-    def shrunken_subjects(self, listing: Listing) -> list[str]:
+    def shrunken_subjects(self, listing: SubjectListing) -> list[str]:
         """Return the subjects for which the catalog would save more messages than the live stream's ``listing`` has.
 
         Messages that were written after the listing do not count.
@@ -117,7 +117,7 @@ class MessageCatalog:
                 subjects.append(subject)
         return subjects
 
-    def select(self, listing: Listing) -> Selection:
+    def select(self, listing: SubjectListing) -> MessageSelection:
         """Choose the messages to save: the current ones of the listed subjects, and those written after the listing.
 
         ``listing`` has the subjects of the live stream. An object is saved only in a version with all its chunks. A
@@ -137,13 +137,13 @@ class MessageCatalog:
             missing.difference_update(map(_as_listed, selected))
         size = sum(self._sizes[row] for row in chain.from_iterable(selected.values()))
         message_count = sum(map(len, selected.values()))
-        return Selection(rows=selected, messages=message_count, size=size, missing=missing)
+        return MessageSelection(rows=selected, messages=message_count, size=size, missing=missing)
 
     def _position(self, rows: Sequence[int], sequence: int) -> int:
         """Return the index in ``rows`` of the first message that has this sequence or a higher one."""
         return bisect_left(rows, sequence, key=self.sequences.__getitem__)
 
-    def _current_rows(self, subject: bytes, listing: Listing) -> Sequence[int]:
+    def _current_rows(self, subject: bytes, listing: SubjectListing) -> Sequence[int]:
         """Return the table rows of those messages of a subject that the live stream can still have, by rising sequence.
 
         ``listing`` has the state and the subjects of that stream. Messages are left out if they are older than the

@@ -32,7 +32,7 @@ class ConfigFile(NamedTuple):
     content: bytes
 
 
-class NodeFiles(Struct, frozen=True):
+class NodeConfigFiles(Struct, frozen=True):
     """Role and content of a node's files by their paths, and the paths that could not be read."""
 
     node: Node
@@ -60,13 +60,13 @@ class NodeFiles(Struct, frozen=True):
         return names
 
 
-async def read_node_files(node: Node, shell: NodeShell | None) -> NodeFiles:
+async def read_node_files(node: Node, shell: NodeShell | None) -> NodeConfigFiles:
     """Read nats.config with its includes and TLS files, and symphony.config.
 
     Without a ``shell`` on the node, the result has no files. Unreadable paths are listed in ``unread``.
     """
     if shell is None:
-        return NodeFiles(node)
+        return NodeConfigFiles(node)
     files: dict[str, ConfigFile] = {}
     unread: list[str] = []
     nats_config = shell.path("nats.config")
@@ -86,7 +86,9 @@ async def read_node_files(node: Node, shell: NodeShell | None) -> NodeFiles:
         referenced = _referenced_files(nats_config, files, shell)
         to_read = {path: role for path, role in referenced if path not in tried}
     resolver_directory = node.account_files.where if isinstance(node.account_files, Seen) else ""
-    return NodeFiles(node, directory=shell.directory, resolver=resolver_directory, by_path=files, unread=tuple(unread))
+    return NodeConfigFiles(
+        node, directory=shell.directory, resolver=resolver_directory, by_path=files, unread=tuple(unread)
+    )
 
 
 async def read_store_keys(shell: NodeShell) -> list[str]:
@@ -143,7 +145,7 @@ def _tls_files(block: Map) -> Iterator[str]:
             yield str(entry.value.value)
 
 
-def save_node(root: Path, files: NodeFiles, redact: Callable[[str], str]) -> SavedNode:
+def save_node(root: Path, files: NodeConfigFiles, redact: Callable[[str], str]) -> SavedNode:
     """Write the settings of a node without secrets, and return its entry for the manifest. Raises ``OSError``.
 
     ``root`` is the backup's folder. Every file gets an entry with its ``member`` name in the encrypted archive, but

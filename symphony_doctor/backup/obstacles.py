@@ -12,9 +12,9 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from symphony_doctor.backup.memory_streams import as_published
-from symphony_doctor.backup.restore.capacity import fit_streams, load_obstacle, saved_replicas
+from symphony_doctor.backup.restore.capacity import fit_streams, load_refusal, saved_replicas
 from symphony_doctor.backup.restore.origins import Key
-from symphony_doctor.formats.backup_manifest import Manifest, SavedStream
+from symphony_doctor.formats.backup_manifest import BackupManifest, SavedStream
 from symphony_doctor.formats.nats.jwt import decode
 from symphony_doctor.formats.nats.jwt_change import claims_of
 from symphony_doctor.formats.nats.stream_archive import ENTRIES, Archive, ArchiveEntry
@@ -38,7 +38,9 @@ def account_limits(backup: Backup, key: str) -> dict[str, Any]:
     return {}
 
 
-def obstacle(backup: Backup, saved: SavedStream, max_payload: float, deadline: float = math.inf) -> tuple[str, str]:
+def find_restore_problem(
+    backup: Backup, saved: SavedStream, max_payload: float, deadline: float = math.inf
+) -> tuple[str, str]:
     """Check the saved messages of a stream, and return a pair: why a restore would fail, and how it would change them.
 
     At most one of the two texts is not empty. An unreadable archive counts as a failure. Of several changes, the
@@ -91,7 +93,7 @@ def _message_refusal(saved: SavedStream, message: ArchiveEntry, max_payload: flo
     return ""
 
 
-def add_restore_warnings(backup: Backup, earlier: list[Backup], room: Room) -> Manifest:
+def add_restore_warnings(backup: Backup, earlier: list[Backup], room: Room) -> BackupManifest:
     """Return the manifest of a new backup, with a warning for each stream that a restore would refuse or change.
 
     ``earlier`` are the latest previous backups. ``room`` has the limits and the usage of servers and accounts.
@@ -135,7 +137,7 @@ def _check_archives(backup: Backup, earlier: list[Backup]) -> Iterator[tuple[Sav
         is_suspect = was_limit_lowered or saved.key in warned_before or saved.method == "messages"
         deadline = math.inf if is_suspect else shared_deadline
         payload_limit = _payload_limit(backup, saved, max_payload)
-        refusal, warning = obstacle(backup, saved, payload_limit, deadline)
+        refusal, warning = find_restore_problem(backup, saved, payload_limit, deadline)
         can_have_oversized_message = bool(saved.config.get("sources")) and saved.bytes > max_payload
         needs_restore_test = can_have_oversized_message and thread_time() > deadline
         yield saved, refusal or warning, needs_restore_test
@@ -149,7 +151,7 @@ def _streams_with_warnings(backups: list[Backup]) -> set[Key]:
     return keys
 
 
-def _streams_to_read(manifest: Manifest) -> list[SavedStream]:
+def _streams_to_read(manifest: BackupManifest) -> list[SavedStream]:
     """Return the streams whose archive has the format of NATS 2.15: those with sources first, then small before large.
 
     A source adds a header to each message that it copies, so a message of the largest allowed size becomes too large.
@@ -237,5 +239,5 @@ def _capacity_refusal(backup: Backup, saved: SavedStream, replicas: int, room: R
             {**unplaced_config, "num_replicas": num_replicas, "max_bytes": max_bytes}
             for num_replicas, max_bytes in product((1, replicas), (unpacked_bytes, -1))
         )
-        return load_obstacle(room, saved, configs_to_try, unpacked_bytes, consumers=0)
+        return load_refusal(room, saved, configs_to_try, unpacked_bytes, consumers=0)
     return ""

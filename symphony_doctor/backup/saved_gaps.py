@@ -12,7 +12,7 @@ from contextlib import suppress
 
 from symphony_doctor.backup.tar_repair import skipped_blocks
 from symphony_doctor.formats.backup_manifest import SavedStream
-from symphony_doctor.formats.nats.api_responses import State
+from symphony_doctor.formats.nats.api_responses import StreamContents
 from symphony_doctor.formats.nats.buckets import Bucket, Chunks, chunks_of_object, has_keys
 from symphony_doctor.formats.nats.stream_archive import Archive
 from symphony_doctor.model.words import first_few, plural
@@ -35,7 +35,7 @@ def find_gaps(backup: Backup, streams: Iterable[SavedStream]) -> Gaps:
     return gaps
 
 
-def gap_after_loading(backup: Backup, saved: SavedStream, loaded: State) -> str:
+def gap_after_loading(backup: Backup, saved: SavedStream, loaded: StreamContents) -> str:
     """Describe the keys that a stream lacks after a server has loaded its archive; empty if none.
 
     Only an archive that was not checked when saved is affected: the stream's limits can displace some of its keys.

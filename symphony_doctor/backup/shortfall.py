@@ -10,7 +10,7 @@ from datetime import UTC, datetime
 from typing import Final, NamedTuple
 
 from symphony_doctor.formats.backup_manifest import SavedStream
-from symphony_doctor.formats.nats.api_responses import State, StreamInfo
+from symphony_doctor.formats.nats.api_responses import StreamContents, StreamInfo
 from symphony_doctor.formats.nats.permissions import Subjects
 from symphony_doctor.formats.nats.stream_archive import Archive, ArchiveEntry
 from symphony_doctor.jetstream.errors import RequestFailed
@@ -82,7 +82,7 @@ async def require_messages(saved: SavedStream, backup: Backup, loaded: StreamInf
     return state.messages, []
 
 
-def _require_count(saved: SavedStream, state: State, required: int) -> None:
+def _require_count(saved: SavedStream, state: StreamContents, required: int) -> None:
     """Raise ``RequestFailed`` unless a loaded stream reaches the saved end and has the ``required`` number of messages.
 
     More messages than were saved are an error too, but only if the saved count is exact and still applies.
@@ -98,7 +98,9 @@ def _require_count(saved: SavedStream, state: State, required: int) -> None:
         )
 
 
-def _count_required_and_expired(saved: SavedStream, archive: Archive, loaded: State, now: datetime) -> tuple[int, int]:
+def _count_required_and_expired(
+    saved: SavedStream, archive: Archive, loaded: StreamContents, now: datetime
+) -> tuple[int, int]:
     """Read an archive, and return how many of its messages the ``loaded`` stream must have, and how many have expired.
 
     A server drops expired and consumed messages when it loads a stream, so these are not required. If clients wrote
@@ -167,7 +169,7 @@ def _is_consumed(message: ArchiveEntry, consumers: list[_ConsumerProgress], rete
     return any(deliveries) if retention == "workqueue" else all(deliveries)
 
 
-def _would_overflow(state: State, message: ArchiveEntry, max_bytes: int) -> bool:
+def _would_overflow(state: StreamContents, message: ArchiveEntry, max_bytes: int) -> bool:
     """Tell whether a stream would exceed its ``max_bytes`` if it had this message too."""
     size = _RECORD_OVERHEAD_BYTES + len(message.name) + len(message.headers) + len(message.data)
     return 0 < max_bytes < state.bytes + size

@@ -26,9 +26,9 @@ from symphony_doctor.formats.nats.api_responses import ConsumerInfo, Sequences, 
 from symphony_doctor.formats.nats.archive_writing import empty_tar
 from symphony_doctor.formats.nats.s2 import S2Error
 from symphony_doctor.formats.nats.stream_archive import END, ENTRIES, MAGIC, META, S2_HEAD, TAR, chunks_of
-from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.jetstream.client import JetStreamClient
 from symphony_doctor.jetstream.errors import Code, RequestFailed, failing_as, ignoring
-from symphony_doctor.jetstream.snapshots import Head, snapshot
+from symphony_doctor.jetstream.snapshots import SnapshotHeader, snapshot
 
 _BATCH_BYTES: Final = 2 * 1024 * 1024
 """Bytes that a thread hashes and writes while the next ones arrive."""
@@ -58,12 +58,12 @@ def write_file(root: Path, path: str, content: bytes) -> SavedFile:
     return SavedFile(path, len(content), hashlib.sha256(content).hexdigest())
 
 
-def _head_of(info: StreamInfo) -> Head:
+def _head_of(info: StreamInfo) -> SnapshotHeader:
     """Return the configuration and the state of a stream, in the form that precedes a snapshot."""
-    return Head(info.config, asdict(info.state))
+    return SnapshotHeader(info.config, asdict(info.state))
 
 
-def manifest_entry_of(account: str, stream: LiveStream, head: Head | None = None) -> SavedStream:
+def manifest_entry_of(account: str, stream: LiveStream, head: SnapshotHeader | None = None) -> SavedStream:
     """Return a stream's entry for the manifest, without files. The counts are from its snapshot's ``head``, if any.
 
     Its method is ``definition``, which means only the configuration. A caller that saves messages replaces that.
@@ -87,7 +87,7 @@ def manifest_entry_of(account: str, stream: LiveStream, head: Head | None = None
 
 
 async def save_stream(
-    client: JetStream,
+    client: JetStreamClient,
     account: str,
     name: str,
     root: Path,
@@ -118,7 +118,13 @@ async def save_stream(
 
 
 async def _save_once(
-    client: JetStream, account: str, before: LiveStream, root: Path, relative: str, advance: Advance, **options: bool
+    client: JetStreamClient,
+    account: str,
+    before: LiveStream,
+    root: Path,
+    relative: str,
+    advance: Advance,
+    **options: bool,
 ) -> SavedStream:
     """Take a snapshot, correct it for concurrent writes, and write it with backup.json to ``root / relative``.
 
@@ -150,7 +156,9 @@ async def _save_once(
     )
 
 
-async def _write_draft(client: JetStream, stream: LiveStream, path: Path, advance: Advance, **options: bool) -> Draft:
+async def _write_draft(
+    client: JetStreamClient, stream: LiveStream, path: Path, advance: Advance, **options: bool
+) -> Draft:
     """Write the server's snapshot of a stream to ``path``, and return it as a draft that has yet to be corrected.
 
     Two failures have a substitute. A stream in memory that has no snapshot is read message by message. A bucket
@@ -178,8 +186,8 @@ async def _write_draft(client: JetStream, stream: LiveStream, path: Path, advanc
 
 
 async def _receive_snapshot(
-    client: JetStream, stream: LiveStream, file: BinaryIO, advance: Advance, **options: bool
-) -> tuple[Head, str, str]:
+    client: JetStreamClient, stream: LiveStream, file: BinaryIO, advance: Advance, **options: bool
+) -> tuple[SnapshotHeader, str, str]:
     """Write the server's snapshot of a stream to ``file``. Raises ``RequestFailed`` if the snapshot is not complete.
 
     Return three values: the stream's configuration and state as the server has sent them, the file name that belongs
@@ -284,7 +292,7 @@ def _digest_of(path: Path) -> str:
         return hashlib.file_digest(file, "sha256").hexdigest()
 
 
-async def _write_messages(client: JetStream, stream: LiveStream, file: BinaryIO, advance: Advance) -> None:
+async def _write_messages(client: JetStreamClient, stream: LiveStream, file: BinaryIO, advance: Advance) -> None:
     """Read a live stream message by message into a stream.arc.s2. ``advance`` gets the bytes written per batch."""
     state = stream.info.state
     encoded_states = b"".join(entry.encode() for entry in state_entries(stream))

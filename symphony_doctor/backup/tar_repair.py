@@ -17,7 +17,7 @@ from symphony_doctor.formats.nats.archive_writing import TarWriter
 from symphony_doctor.formats.nats.block_index import IndexedBlock
 from symphony_doctor.formats.nats.s2 import S2Error
 from symphony_doctor.formats.nats.stream_archive import Archive, ArchiveEntry
-from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.jetstream.client import JetStreamClient
 
 
 def skipped_blocks(archive: Archive, last: int) -> list[IndexedBlock]:
@@ -26,7 +26,7 @@ def skipped_blocks(archive: Archive, last: int) -> list[IndexedBlock]:
 
 
 async def repair_tar(
-    client: JetStream, stream: str, archive: Archive, last: int, write: Callable[[bytes], object]
+    client: JetStreamClient, stream: str, archive: Archive, last: int, write: Callable[[bytes], object]
 ) -> None:
     """Write a corrected copy of ``archive``, a snapshot in the tar format that a server has made of a stream in use.
 

@@ -35,4 +35,4 @@ def key_name(key: bytes) -> str:
 
 
 def _operator_seed(text: str) -> str | None:
-    return min(nkey.seeds_of(text, nkey.Kind.OPERATOR), key=nkey.public_of_seed, default=None)
+    return min(nkey.seeds_of(text, nkey.NkeyKind.OPERATOR), key=nkey.public_of_seed, default=None)

@@ -50,7 +50,7 @@ class FileEntry(Struct, frozen=True):
     origin: str = ""
 
 
-class Omitted(Struct, frozen=True):
+class OmittedFile(Struct, frozen=True):
     """A file that was left out, and why."""
 
     name: str
@@ -73,7 +73,7 @@ class Manifest(Struct, frozen=True):
     fingerprints: str
     nodes: tuple[str, ...]
     files: tuple[FileEntry, ...]
-    left_out: tuple[Omitted, ...] = ()
+    left_out: tuple[OmittedFile, ...] = ()
     directories: tuple[str, ...] = ()
 
 

@@ -93,8 +93,8 @@ _SENTENCES: Final = frozenset(
         "RepeatedLine.pattern",
         "RepeatedLine.text",
         "RepeatedLine.message",
-        "Obstacle.expected",
-        "Obstacle.actual",
+        "HandshakeBlocker.expected",
+        "HandshakeBlocker.actual",
         "Forwarding.title",
         "Pool.title",
         "Pool.affinity",
@@ -230,7 +230,7 @@ _LETTERS: Final = "abcdefghijklmnopqrstuvwxyz"
 
 _DIGITS: Final = "0123456789"
 _PERSON: Final = b"doctor-names-v2"
-_KINDS: Final = {kind.letter: kind for kind in nkey.Kind}
+_KINDS: Final = {kind.letter: kind for kind in nkey.NkeyKind}
 
 
 class _Vocabulary(Struct, frozen=True):

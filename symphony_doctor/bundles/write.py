@@ -16,7 +16,7 @@ from symphony_doctor.bundles.manifest import (
     MANIFEST,
     SNAPSHOT,
     Manifest,
-    Omitted,
+    OmittedFile,
     entry_of,
     is_safe_name,
     to_json,
@@ -39,7 +39,7 @@ LEVEL: Final = 6
 
 def fit(
     needed: Iterable[BundleFile], wanted: Iterable[BundleFile], limit: int
-) -> tuple[list[BundleFile], tuple[Omitted, ...]]:
+) -> tuple[list[BundleFile], tuple[OmittedFile, ...]]:
     """Return the files that fit into ``limit`` compressed bytes, and those that were omitted.
 
     The ``wanted`` files are taken in order, each if it still fits. Raises ``InputError`` if the ``needed`` do not fit.
@@ -60,7 +60,7 @@ def fit(
             free_bytes -= size
             files.append(file)
         else:
-            omitted.append(Omitted(file.name, len(file.content), "--max-size"))
+            omitted.append(OmittedFile(file.name, len(file.content), "--max-size"))
     return files, tuple(omitted)
 
 
@@ -74,15 +74,15 @@ HELD: Final = "it contained a secret that could not be masked"
 _FORMS: Final = {"json": Form.QUOTED, "html": Form.MARKUP}
 
 
-def clean(files: Iterable[BundleFile], secrets: Secrets) -> tuple[list[BundleFile], tuple[Omitted, ...]]:
+def clean(files: Iterable[BundleFile], secrets: Secrets) -> tuple[list[BundleFile], tuple[OmittedFile, ...]]:
     """Mask the secrets of this run in each file. Return the masked files, and those omitted because masking failed."""
     masked_files: list[BundleFile] = []
-    omitted: list[Omitted] = []
+    omitted: list[OmittedFile] = []
     for file in files:
         name = _masked_name(file.name, secrets, {other.name for other in masked_files})
         masked = _masked_file(file, name, secrets)
         if masked is None:
-            omitted.append(Omitted(name, len(file.content), HELD))
+            omitted.append(OmittedFile(name, len(file.content), HELD))
         else:
             masked_files.append(masked)
     return masked_files, tuple(omitted)

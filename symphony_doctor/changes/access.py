@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.formats.nats.permissions import Subjects
 from symphony_doctor.formats.nats.seeds import make_user, new_inbox, signer_in
-from symphony_doctor.jetstream.login import Endpoint
+from symphony_doctor.jetstream.login import LoginEndpoint
 from symphony_doctor.jetstream.resolvers import UPDATE, update_subjects
 from symphony_doctor.model.access import user_signers
 from symphony_doctor.model.action import Access, RepairRefused
@@ -76,11 +76,11 @@ class RepairAccess(Struct, frozen=True):
 
     def _signing_nodes(self, account: str, cluster: Cluster) -> list[Node]:
         """Return the nodes whose symphony.config holds a seed that signs users of an account, or that derives one."""
-        return [node for node, _ in self.holders(seeds_needed(account, cluster), cluster)]
+        return [node for node, _ in self.nodes_with_seeds(seeds_needed(account, cluster), cluster)]
 
     def nodes_with_operator_seed(self, cluster: Cluster) -> list[Node]:
         """Return the nodes whose symphony.config contains a seed that may sign the JWTs of accounts."""
-        return [node for node, _ in self.holders(trusted_signers(cluster), cluster)]
+        return [node for node, _ in self.nodes_with_seeds(trusted_signers(cluster), cluster)]
 
     async def signer(self, account: str, cluster: Cluster) -> str:
         """Return a seed that signs users of an account. Raises ``RepairRefused`` if no node has one."""
@@ -106,7 +106,7 @@ class RepairAccess(Struct, frozen=True):
             return False
         return bool(self.nodes_with_operator_seed(cluster))
 
-    def holders(self, keys: frozenset[str], cluster: Cluster) -> list[tuple[Node, frozenset[str]]]:
+    def nodes_with_seeds(self, keys: frozenset[str], cluster: Cluster) -> list[tuple[Node, frozenset[str]]]:
         """Return each node whose symphony.config contains seeds of ``keys``, with the keys that it has seeds for.
 
         ``keys`` are public keys. Only nodes whose files can be changed count, and none with --no-seeds.
@@ -215,13 +215,13 @@ def temporary_user(access: Access, signer: str, now: float, lifetime: float = US
     return Credentials(made=user, inbox_prefix=inbox)
 
 
-def endpoints_of(cluster: Cluster, repair_access: RepairAccess) -> list[Endpoint]:
+def endpoints_of(cluster: Cluster, repair_access: RepairAccess) -> list[LoginEndpoint]:
     """Return the client addresses of the servers that are up, with their TLS settings."""
     up_nodes = [node for node in cluster.nodes if node.is_up]
     return [_endpoint_of(node, node.client_url, repair_access) for node in up_nodes if node.client_url is not None]
 
 
-def _endpoint_of(node: Node, url: str, repair_access: RepairAccess) -> Endpoint:
+def _endpoint_of(node: Node, url: str, repair_access: RepairAccess) -> LoginEndpoint:
     """Return how to connect to a node at ``url``.
 
     The connection uses TLS if the server's greeting (its INFO line) requires that. A pod is reached by port
@@ -237,7 +237,7 @@ def _endpoint_of(node: Node, url: str, repair_access: RepairAccess) -> Endpoint:
         tls = replace(tls, forwarded=frozenset({url}))
     tls_context = tls.context(url) if requires_tls else None
 
-    endpoint = Endpoint(address=url, tls=tls_context, tls_first=is_tls_first)
+    endpoint = LoginEndpoint(address=url, tls=tls_context, tls_first=is_tls_first)
     if pod_shell is not None and isinstance(pod_shell.place.host, ContainerHost):
         return replace(endpoint, pod=pod_shell.place.host, environment=pod_shell.environment)
     return endpoint

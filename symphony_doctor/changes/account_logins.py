@@ -29,11 +29,11 @@ from symphony_doctor.formats.nats.jwt_change import (
     without_temporary_keys,
 )
 from symphony_doctor.formats.nats.seeds import derived_seed
-from symphony_doctor.jetstream.account_edit import AccountEdit, Change, EndedEdits, editing
-from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.jetstream.account_edit import AccountEdit, EndedEdits, JwtEditFunction, editing
+from symphony_doctor.jetstream.client import JetStreamClient
 from symphony_doctor.jetstream.errors import RequestFailed
 from symphony_doctor.jetstream.renewing import Renew
-from symphony_doctor.jetstream.resolvers import Copies, read_copies
+from symphony_doctor.jetstream.resolvers import ResolverCopies, read_copies
 from symphony_doctor.model.action import Access
 from symphony_doctor.sources.nats.credentials import Credentials
 from symphony_doctor.sources.nats.key_owners import process_id
@@ -74,8 +74,8 @@ class AccountLogins:
         self._symphony_config = symphony.encode("ascii", "replace")
         self._read_account_files = files
         self._given_credentials = given
-        self._account_seeds = _by_public_key(nkey.seeds_of(symphony, nkey.Kind.ACCOUNT))
-        self._operator_seeds = _by_public_key(nkey.seeds_of(symphony, nkey.Kind.OPERATOR))
+        self._account_seeds = _by_public_key(nkey.seeds_of(symphony, nkey.NkeyKind.ACCOUNT))
+        self._operator_seeds = _by_public_key(nkey.seeds_of(symphony, nkey.NkeyKind.OPERATOR))
         self._makes_keys = makes_keys
         self._record_key = note
         self._temporary_seeds: dict[str, str] = {}
@@ -88,7 +88,7 @@ class AccountLogins:
         """Return a representation without secrets."""
         return "AccountLogins()"
 
-    async def obstacle(self, system: JetStream, account: str) -> str:
+    async def refusal(self, system: JetStreamClient, account: str) -> str:
         """Return the reason why a login to the account is impossible, or an empty string. Changes nothing.
 
         A login needs supplied credentials, a seed that the account's JWT accepts, or a JWT that may get a new key.
@@ -108,7 +108,7 @@ class AccountLogins:
             return f"cannot add a temporary key to its JWT: {error}"
         return ""
 
-    def _existing_signer(self, jwt_copies: Copies) -> str | None:
+    def _existing_signer(self, jwt_copies: ResolverCopies) -> str | None:
         """Return an available seed that the account's newest JWT accepts as a signer of users, or ``None``."""
         jwt = max(jwt_copies.jwts(), key=issued_at, default=None)
         if jwt is None:
@@ -140,7 +140,7 @@ class AccountLogins:
         return seeds
 
     async def log_in(
-        self, system: JetStream, account: str, servers: int, publish: tuple[str, ...] = _API_SUBJECTS
+        self, system: JetStreamClient, account: str, servers: int, publish: tuple[str, ...] = _API_SUBJECTS
     ) -> Credentials | None:
         """Return credentials for an account; ``None`` if none are available. Raises as ``signer`` does.
 
@@ -156,7 +156,7 @@ class AccountLogins:
             return None
         return temporary_user(Access(account, publish), seed, time.time(), self._lifetime)
 
-    def renewal(self, system: JetStream, account: str, servers: int) -> Renew | None:
+    def renewal(self, system: JetStreamClient, account: str, servers: int) -> Renew | None:
         """Return a function that makes a new user after the account's JWT has lost the key that ``log_in`` used.
 
         Return ``None`` if the credentials were supplied, or if the doctor may not or cannot add a key.
@@ -171,7 +171,7 @@ class AccountLogins:
             return None
         return partial(self.log_in_again, system, Access(account, _API_SUBJECTS), servers)
 
-    async def signer(self, system: JetStream, account: str, servers: int, *, lasts: bool = False) -> str | None:
+    async def signer(self, system: JetStreamClient, account: str, servers: int, *, lasts: bool = False) -> str | None:
         """Return a seed that signs users of the account. If none is available, add a signing key to the account's JWT.
 
         With ``lasts``, that key stays for later commands; otherwise the caller must remove it. The ``system`` client
@@ -194,7 +194,7 @@ class AccountLogins:
             return await self._add_key(edit, jwt_copies, servers, lasts=lasts)
 
     async def log_in_again(
-        self, system: JetStream, access: Access, servers: int, *, lasts: bool = False
+        self, system: JetStreamClient, access: Access, servers: int, *, lasts: bool = False
     ) -> Credentials:
         """Return a new user for ``access`` after the servers have rejected a login. Raises ``RequestFailed``.
 
@@ -210,7 +210,7 @@ class AccountLogins:
                 seed = await self._add_key(edit, jwt_copies, servers, lasts=lasts)
         return temporary_user(access, seed, time.time(), self._lifetime)
 
-    async def _add_key(self, edit: AccountEdit, jwt_copies: Copies, min_servers: int, *, lasts: bool) -> str:
+    async def _add_key(self, edit: AccountEdit, jwt_copies: ResolverCopies, min_servers: int, *, lasts: bool) -> str:
         """Add a lasting or a temporary signing key to the account's JWT on all servers, and return its seed.
 
         A key that ``lasts`` stays in the JWT, and later commands derive its seed from the operator's. A temporary key
@@ -228,7 +228,7 @@ class AccountLogins:
         # if another program's push has dropped this command's key, add the same key again
         seed = self._temporary_seeds.get(account)
         if not seed:
-            seed = nkey.create_seed(nkey.Kind.ACCOUNT)
+            seed = nkey.create_seed(nkey.NkeyKind.ACCOUNT)
         public_key = nkey.public_of_seed(seed)
         # before the push, so that the key can be removed after an interruption
         self._record_key(account, public_key)
@@ -237,7 +237,7 @@ class AccountLogins:
         self._temporary_seeds[account] = seed
         return seed
 
-    async def remove_lasting_key(self, system: JetStream, account: str, servers: int) -> None:
+    async def remove_lasting_key(self, system: JetStreamClient, account: str, servers: int) -> None:
         """Remove the lasting key from an account on all servers. Raises ``RequestFailed``.
 
         That is the signing key which the doctor has left in the JWT for later commands. The ``system`` client pushes
@@ -252,7 +252,7 @@ class AccountLogins:
             remove_key = partial(with_lasting_key, operator=operator, salt="")
             await self._push(edit, jwt, jwt_copies, servers, remove_key)
 
-    async def remove_key(self, system: JetStream, account: str, public: str, servers: int) -> bool:
+    async def remove_key(self, system: JetStreamClient, account: str, public: str, servers: int) -> bool:
         """Remove a temporary signing key from an account on all servers, and keep the other current claims.
 
         ``public`` is its public key. The ``system`` client pushes the change. Return true if all connected servers, and
@@ -276,7 +276,7 @@ class AccountLogins:
         return True
 
     @asynccontextmanager
-    async def _editing(self, system: JetStream, account: str) -> AsyncIterator[AccountEdit]:
+    async def _editing(self, system: JetStreamClient, account: str) -> AsyncIterator[AccountEdit]:
         """Open an edit of an account's JWT, once this command's other edits of that account have ended."""
         try:
             async with self._edit_locks[account], editing(system, account, ended=self._ended_edits) as edit:
@@ -284,7 +284,9 @@ class AccountLogins:
         except JwtChangeError as error:
             raise RequestFailed(f"cannot change the JWT of account {account}: {error}") from None
 
-    async def _push(self, edit: AccountEdit, jwt: Jwt, jwt_copies: Copies, min_servers: int, change: Change) -> None:
+    async def _push(
+        self, edit: AccountEdit, jwt: Jwt, jwt_copies: ResolverCopies, min_servers: int, change: JwtEditFunction
+    ) -> None:
         """Apply a change to a JWT, and push the result. All servers must confirm it, and at least ``min_servers``."""
         expected_servers = max(min_servers, jwt_copies.servers)
         # with `change` and the seeds, the edit can redo the change on a JWT that another program pushes meanwhile
@@ -297,7 +299,7 @@ class AccountLogins:
         account_files = await self._read_account_files(account)
         return (self._symphony_config, *account_files)
 
-    async def _editable_jwt(self, jwt_copies: Copies, min_servers: int) -> Jwt:
+    async def _editable_jwt(self, jwt_copies: ResolverCopies, min_servers: int) -> Jwt:
         """Return the newest JWT, if a key added to it would allow a login. Raises ``JwtChangeError``.
 
         It is chosen from the servers' copies and from files. At least ``min_servers`` must have responded.

@@ -16,7 +16,7 @@ from symphony_doctor.errors import UsageError
 from symphony_doctor.formats.printable import one_line, printable
 from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.terminal.prose import width_of, wrapped_for, wrapped_prose
-from symphony_doctor.terminal.wait_line import Wait, erase_wait_line, wait_line
+from symphony_doctor.terminal.wait_line import DisplayedWait, erase_wait_line, wait_line
 
 APPLY: Final = "Apply this plan?"
 
@@ -38,7 +38,7 @@ class Dialogue(Struct, frozen=True):
     out: Callable[[str], None] = click.echo
     err: Callable[[str], None] = partial(click.echo, err=True)
 
-    def tell(self, text: str) -> None:
+    def notify(self, text: str) -> None:
         """Print a part of the plan or of the result, unless it is empty."""
         if not text:
             return
@@ -49,7 +49,7 @@ class Dialogue(Struct, frozen=True):
 
     @property
     def width(self) -> int | None:
-        """Return the columns of the terminal that ``tell`` prints to; ``None`` without one."""
+        """Return the columns of the terminal that ``notify`` prints to; ``None`` without one."""
         return width_of(self._stream)
 
     @property
@@ -65,7 +65,7 @@ class Dialogue(Struct, frozen=True):
         return preferred
 
     def show(self, lines: Iterable[str]) -> None:
-        """Print lines of prose, and wrap the indented ones too. Commands of other programs belong in ``tell``.
+        """Print lines of prose, and wrap the indented ones too. Commands of other programs belong in ``notify``.
 
         A line break inside a line, as in a name, does not start a new line.
         """
@@ -74,16 +74,16 @@ class Dialogue(Struct, frozen=True):
             indentation = len(line) - len(line.lstrip(" "))
             # mask first: wrapping can break a secret across lines
             safe_lines.append(self._clean(" " * indentation + one_line(line)))
-        self.tell(wrapped_prose(self._stream, safe_lines))
+        self.notify(wrapped_prose(self._stream, safe_lines))
 
     def warn(self, text: str) -> None:
         """Print one line of progress, or a warning."""
         erase_wait_line()
         self.err(wrapped_for(sys.stderr, self._clean(one_line(text))))
 
-    def waiting(self, goal: str) -> AbstractAsyncContextManager[Wait]:
+    def waiting(self, goal: str) -> AbstractAsyncContextManager[DisplayedWait]:
         """Show a wait during a block. ``goal`` follows the word "waiting", as in ``for node2``."""
-        return wait_line(goal, lambda line: self._clean(one_line(line)), lambda line: self.tell(one_line(line)))
+        return wait_line(goal, lambda line: self._clean(one_line(line)), lambda line: self.notify(one_line(line)))
 
     @property
     def can_ask(self) -> bool:

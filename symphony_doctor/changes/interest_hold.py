@@ -20,7 +20,7 @@ from symphony_doctor.changes.dialogue import Dialogue
 from symphony_doctor.changes.temporary_keys import TemporaryKeys
 from symphony_doctor.formats.nats.api_responses import StreamInfo
 from symphony_doctor.jetstream import evacuation, ledger, scaling
-from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.jetstream.client import JetStreamClient
 from symphony_doctor.jetstream.concurrency import for_each
 from symphony_doctor.jetstream.errors import FAILURES
 from symphony_doctor.jetstream.leadership import META_SUBJECTS, renew_meta_leader
@@ -102,8 +102,8 @@ class InterestProtection(Struct, frozen=True):
         changeable = [stream for stream in streams if stream.by_leader and self._can_change(stream)]
         protected = []
         if changeable:
-            self.dialogue.tell(f"Hold {plural(len(changeable), 'interest stream')} at limits retention meanwhile ...")
-            protected = await self._change_each(changeable, evacuation.hold_stream)
+            self.dialogue.notify(f"Hold {plural(len(changeable), 'interest stream')} at limits retention meanwhile ...")
+            protected = await self._change_each(changeable, evacuation.suspend_interest_retention)
         # An empty server replays the meta log from its beginning, so it would create the stream with interest
         # retention. The switch protects the stream only once it is part of a snapshot of the meta group.
         if protected and not await self._put_into_snapshot():
@@ -142,7 +142,7 @@ class InterestProtection(Struct, frozen=True):
         with suppress(*FAILURES):
             async with self.dialogue.waiting("until the new replicas have the consumers"):
                 with_consumers = await self._wait_for_consumers(streams, seconds)
-        restored = await self._change_each(with_consumers, evacuation.release_stream)
+        restored = await self._change_each(with_consumers, evacuation.restore_interest_retention)
         if unrestored := [stream.name for stream in streams if stream not in restored]:
             self.dialogue.warn(
                 f"These streams can still have limits retention: {first_few(unrestored, 3)}. "
@@ -178,7 +178,7 @@ class InterestProtection(Struct, frozen=True):
         return with_consumers
 
     async def _change_each(
-        self, streams: list[Stream], change: Callable[[JetStream, str], Awaitable[None]]
+        self, streams: list[Stream], change: Callable[[JetStreamClient, str], Awaitable[None]]
     ) -> list[Stream]:
         """Call ``change`` for each stream, with a client of its account and its name. Each account needs one login.
 
@@ -186,7 +186,7 @@ class InterestProtection(Struct, frozen=True):
         """
         changed: list[Stream] = []
 
-        async def change_stream(client: JetStream, stream: Stream) -> None:
+        async def change_stream(client: JetStreamClient, stream: Stream) -> None:
             with suppress(*FAILURES):
                 await change(client, stream.name)
                 changed.append(stream)

@@ -23,7 +23,7 @@ from symphony_doctor.atomic_files import synchronise, write_all, writing
 from symphony_doctor.errors import InputError, JournalError, LeakError, UsageError
 from symphony_doctor.formats.position import NOT_JSON
 from symphony_doctor.formats.secrets.document_texts import Form
-from symphony_doctor.model.action import Step
+from symphony_doctor.model.action import ActionStep
 from symphony_doctor.model.evidence import Missing
 from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.files.reading import read_file
@@ -121,7 +121,7 @@ class Journal:
             reason = error.strerror or "cannot create the directory"
             raise UsageError(f"--journal: {self.directory}: {reason.lower()}") from None
 
-    def step(self, number: str, action: str, title: str, where: str = "", /, **parameters: str) -> StepRecord:
+    def step(self, number: str, action: str, title: str, where: str = "", /, **parameters: str) -> StepJournal:
         """Return the object that writes the journal entries of a step. Nothing is written yet.
 
         ``number`` is the step's ID, and ``where`` the thing that it changes. Each entry gets its time and phase later.
@@ -129,9 +129,9 @@ class Journal:
         template = JournalEntry(
             at="", step=number, phase="", action=action, title=title, where=where, finding="", parameters=parameters
         )
-        return StepRecord(self, template)
+        return StepJournal(self, template)
 
-    def step_of_action(self, number: str, step: Step, finding: str = "") -> StepRecord:
+    def step_of_action(self, number: str, step: ActionStep, finding: str = "") -> StepJournal:
         """Return the record of a step that an action has planned, with all that its undo needs.
 
         ``number`` is the step's ID, and ``finding`` identifies the finding that it repairs. Nothing is written yet;
@@ -148,7 +148,7 @@ class Journal:
             parameters=dict(step.parameters),
             access=msgspec.to_builtins(step.access),
         )
-        return StepRecord(self, template)
+        return StepJournal(self, template)
 
     def append(self, *entries: JournalEntry) -> None:
         """Add lines and wait until they are on the disk; raise ``JournalError``, or ``LeakError`` for a secret."""
@@ -234,7 +234,7 @@ class Journal:
         return path
 
 
-class StepRecord(Struct, frozen=True):
+class StepJournal(Struct, frozen=True):
     """The entries of one step. They differ from ``template`` in their phase, their result and the replaced state."""
 
     journal: Journal

@@ -15,7 +15,7 @@ from symphony_doctor.formats.nats.message_block import COMPRESSED, HAS_HEADERS, 
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.evidence import Missing
 from symphony_doctor.model.lookup import reported_consumers, reported_streams
-from symphony_doctor.model.restore_points import KeptStream, witness_of
+from symphony_doctor.model.restore_points import KeptStream, marker_file_name
 from symphony_doctor.operations.restore_points import StreamFiles, list_streams, read_cut
 from symphony_doctor.operations.shell import NodeFailed, NodeShell
 from symphony_doctor.safety.node_store import StreamKey
@@ -41,7 +41,7 @@ async def compare_point(
     ``assigned`` are the streams that the meta group knew before the node started.
     """
     store = store_beside(point)
-    marker_name = witness_of(point)
+    marker_name = marker_file_name(point)
     streams_in_point = await list_streams(shell, point)
     streams_in_store = await list_streams(shell, store, is_in_use=True)
     consumers = reported_consumers(*cluster.nodes)
@@ -252,7 +252,7 @@ class _StreamInPoint(Struct, frozen=True):
         return last_sequences
 
 
-async def last_message(shell: NodeShell, folder: str, files: StreamFiles) -> raft_state.Record | None:
+async def last_message(shell: NodeShell, folder: str, files: StreamFiles) -> raft_state.RaftRecord | None:
     """Return the last message in a stream's folder, with sequence 0 if it is empty; ``None`` if it cannot be read."""
     for block in reversed(files.blocks):
         content = await shell.read(f"{folder}/{block}") or b""
@@ -260,7 +260,7 @@ async def last_message(shell: NodeShell, folder: str, files: StreamFiles) -> raf
             return None
         if last := raft_state.last_record(content):
             return last
-    return raft_state.Record(0, files.changed_at + 1.0, b"")
+    return raft_state.RaftRecord(0, files.changed_at + 1.0, b"")
 
 
 async def logged_streams(shell: NodeShell, meta_folder: str) -> set[StreamKey]:

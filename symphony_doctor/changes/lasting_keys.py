@@ -52,7 +52,7 @@ async def remove(entry: journals.JournalEntry, session: ChangeSession) -> str:
         raise RepairFailed(first_few(failures, 3))
 
     message = f"removed the lasting signing key from {plural(len(accounts), 'account')}"
-    journals.StepRecord(session.journal, entry).write(journals.UNDONE, message)
+    journals.StepJournal(session.journal, entry).write(journals.UNDONE, message)
     return message
 
 

@@ -8,17 +8,20 @@ from symphony_doctor.formats.printable import printable
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.operations.processes import Launch
 from symphony_doctor.operations.shell import NodeFailed, NodeShell
-from symphony_doctor.safety.gate import Consent
+from symphony_doctor.safety.gate import AcceptedRisks
 from symphony_doctor.secrets.redaction import Secrets
 
 _MAX_LINE_CHARACTERS: Final = 300
 
 
 class StoppedNode(NamedTuple):
-    """A node that ran until a command stopped or restarted it. ``consent`` has the risks that the user accepted."""
+    """A node that ran until a command stopped or restarted it.
+
+    ``accepted_risks`` has the risks that the user accepted.
+    """
 
     shell: NodeShell
-    consent: Consent
+    accepted_risks: AcceptedRisks
 
 
 class Launches:

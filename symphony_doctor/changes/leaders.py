@@ -16,7 +16,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from symphony_doctor.changes.temporary_keys import AccountClients, TemporaryKeys
-from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.jetstream.client import JetStreamClient
 from symphony_doctor.jetstream.concurrency import AT_ONCE, for_each
 from symphony_doctor.jetstream.errors import FAILURES, RequestFailed
 from symphony_doctor.jetstream.leadership import META_SUBJECTS, move_leader
@@ -40,7 +40,7 @@ GroupKey = tuple[str, str, str]
 """The account, stream and consumer of a Raft group."""
 
 
-class Lead(Struct, frozen=True):
+class LedGroup(Struct, frozen=True):
     """A Raft group that ``server`` leads: a stream, one of its consumers, or the meta group if ``stream`` is empty.
 
     ``successors`` are the servers that can take over.
@@ -58,7 +58,7 @@ class Lead(Struct, frozen=True):
         return self.account, self.stream, self.consumer
 
 
-class Moved(Struct, frozen=True):
+class LeaderMoveCounts(Struct, frozen=True):
     """Counts of the groups that a node led. Those ``without_access`` belong to accounts that the doctor cannot use."""
 
     moved: int = 0
@@ -75,7 +75,7 @@ def meta_leader(cluster: Cluster) -> str:
     return ""
 
 
-def leads_of(cluster: Cluster, node: Node, avoid: Collection[str] = ()) -> Iterator[Lead]:
+def leads_of(cluster: Cluster, node: Node, avoid: Collection[str] = ()) -> Iterator[LedGroup]:
     """Yield the groups that a node leads and that another server can take over; the meta group comes last.
 
     The nodes in ``avoid`` are the last choice as successors.
@@ -95,7 +95,7 @@ def _other_running_servers(cluster: Cluster, node: Node) -> set[str]:
     return running_servers - {node.peer_name}
 
 
-def _groups_led_by(cluster: Cluster, node: Node, running_servers: set[str]) -> Iterator[Lead]:
+def _groups_led_by(cluster: Cluster, node: Node, running_servers: set[str]) -> Iterator[LedGroup]:
     """Yield the streams, the consumers and the meta group that a node leads, each with its possible successors.
 
     A successor is a follower that is in sync. For a consumer, any follower that responds will do.
@@ -106,7 +106,7 @@ def _groups_led_by(cluster: Cluster, node: Node, running_servers: set[str]) -> I
     yield from _consumers_and_meta_led_by(cluster, node)
 
 
-def _consumers_and_meta_led_by(cluster: Cluster, node: Node) -> Iterator[Lead]:
+def _consumers_and_meta_led_by(cluster: Cluster, node: Node) -> Iterator[LedGroup]:
     """Yield the consumers that a node's server reports to lead, and then the meta group if it leads that.
 
     Any follower that responds can take over a consumer. The meta group needs a peer that is online and current.
@@ -117,7 +117,7 @@ def _consumers_and_meta_led_by(cluster: Cluster, node: Node) -> Iterator[Lead]:
     for consumer in node.jetstream.value.consumers:
         if consumer.leader == server:
             responding = set(consumer.followers).difference(consumer.unheard)
-            yield Lead(
+            yield LedGroup(
                 server=server,
                 account=consumer.account,
                 successors=tuple(responding),
@@ -128,10 +128,10 @@ def _consumers_and_meta_led_by(cluster: Cluster, node: Node) -> Iterator[Lead]:
     if meta is not None and meta.leader == server:
         current_peers = tuple(replica.name for replica in meta.replicas if replica.current and not replica.offline)
         # a lead without a stream stands for the meta group
-        yield Lead(server=server, account=system_account(cluster) or "", successors=current_peers)
+        yield LedGroup(server=server, account=system_account(cluster) or "", successors=current_peers)
 
 
-def _streams_led_by(cluster: Cluster, server: str, running_servers: set[str]) -> Iterator[Lead]:
+def _streams_led_by(cluster: Cluster, server: str, running_servers: set[str]) -> Iterator[LedGroup]:
     """Yield the streams that a server leads, except those with a running follower that is out of sync."""
     sync = ReplicaSync(cluster)
     for stream in cluster.streams:
@@ -145,10 +145,10 @@ def _streams_led_by(cluster: Cluster, server: str, running_servers: set[str]) ->
         running_followers = running_servers & group.members
         # before 2.11 the server chooses the successor, so every follower that is up must be fit
         if running_followers <= fit_replicas:
-            yield Lead(server=server, account=stream.account, successors=tuple(fit_replicas), stream=stream.name)
+            yield LedGroup(server=server, account=stream.account, successors=tuple(fit_replicas), stream=stream.name)
 
 
-def stalled_leads(cluster: Cluster, node: Node) -> Iterator[Lead]:
+def stalled_leads(cluster: Cluster, node: Node) -> Iterator[LedGroup]:
     """Yield the streams and consumers that a node follows, and for which its health check reports a problem.
 
     After an upgrade to 2.15, a follower can be missing from its own list of peers. It then stores entries and commits
@@ -162,7 +162,7 @@ def stalled_leads(cluster: Cluster, node: Node) -> Iterator[Lead]:
     yield from _stalled_consumers(cluster, problems, other_servers)
 
 
-def _stalled_streams(cluster: Cluster, problems: str, servers: set[str]) -> Iterator[Lead]:
+def _stalled_streams(cluster: Cluster, problems: str, servers: set[str]) -> Iterator[LedGroup]:
     """Yield the streams named in a health check's ``problems`` that have a leader and a successor among ``servers``."""
     for stream in cluster.streams:
         state = stream.state
@@ -172,10 +172,10 @@ def _stalled_streams(cluster: Cluster, problems: str, servers: set[str]) -> Iter
             continue
         successors = tuple(replica.name for replica in state.replicas if replica.current and replica.name in servers)
         if successors:
-            yield Lead(server=state.leader, account=stream.account, successors=successors, stream=stream.name)
+            yield LedGroup(server=state.leader, account=stream.account, successors=successors, stream=stream.name)
 
 
-def _stalled_consumers(cluster: Cluster, problems: str, servers: set[str]) -> Iterator[Lead]:
+def _stalled_consumers(cluster: Cluster, problems: str, servers: set[str]) -> Iterator[LedGroup]:
     """Yield the consumers that are named in ``problems``, the text of a node's health check.
 
     ``servers`` are the other running servers. One of them must lead the consumer, and another must be able to take
@@ -191,7 +191,7 @@ def _stalled_consumers(cluster: Cluster, problems: str, servers: set[str]) -> It
                 continue
             responding = servers.intersection(consumer.followers).difference(consumer.unheard)
             if responding:
-                yield Lead(
+                yield LedGroup(
                     server=consumer.leader,
                     account=consumer.account,
                     successors=tuple(sorted(responding)),
@@ -200,7 +200,7 @@ def _stalled_consumers(cluster: Cluster, problems: str, servers: set[str]) -> It
                 )
 
 
-async def move_leaders(keys: TemporaryKeys, cluster: Cluster, leads: Iterable[Lead]) -> Moved:
+async def move_leaders(keys: TemporaryKeys, cluster: Cluster, leads: Iterable[LedGroup]) -> LeaderMoveCounts:
     """Move the leaders in the accounts that ``keys`` can log in to, the meta leader last. Wait for the new leaders.
 
     Each account is one batch with one login. Return the counts of moved, inaccessible and failed leaders.
@@ -211,10 +211,10 @@ async def move_leaders(keys: TemporaryKeys, cluster: Cluster, leads: Iterable[Le
 
     total = sum(len(batch) for batch in leads_by_account.values())
     attempted = sum(len(batch) for batch in batches)
-    return Moved(moved=moved, without_access=total - attempted, failed=attempted - moved)
+    return LeaderMoveCounts(moved=moved, without_access=total - attempted, failed=attempted - moved)
 
 
-async def _move_batches(keys: TemporaryKeys, cluster: Cluster, batches: list[list[Lead]]) -> int:
+async def _move_batches(keys: TemporaryKeys, cluster: Cluster, batches: list[list[LedGroup]]) -> int:
     """Move the leaders of several accounts at once, and the meta leader afterwards. Return how many have moved.
 
     Each batch has the leaders of one account.
@@ -231,12 +231,12 @@ async def _move_batches(keys: TemporaryKeys, cluster: Cluster, batches: list[lis
     return moved
 
 
-def _ends_with_meta_group(leads: Sequence[Lead]) -> bool:
+def _ends_with_meta_group(leads: Sequence[LedGroup]) -> bool:
     """Tell whether the last lead is the meta group, which is the only group without a stream name."""
     return not leads[-1].stream
 
 
-async def _move_in_account(clients: AccountClients, leads: Sequence[Lead], leader_counts: Counter[str]) -> int:
+async def _move_in_account(clients: AccountClients, leads: Sequence[LedGroup], leader_counts: Counter[str]) -> int:
     """Log in to the one account of the ``leads``, and move them. Return how many have moved; 0 after an error.
 
     ``leader_counts`` has the number of leaders on each server. It guides the choice of successors, and is updated.
@@ -249,14 +249,14 @@ async def _move_in_account(clients: AccountClients, leads: Sequence[Lead], leade
     return 0
 
 
-async def _move_all(client: JetStream, leads: Sequence[Lead], leader_counts: Counter[str]) -> int:
+async def _move_all(client: JetStreamClient, leads: Sequence[LedGroup], leader_counts: Counter[str]) -> int:
     """Move each leader to the successor that leads the fewest groups, and return how many have moved.
 
     ``leader_counts`` has the number of leaders on each server, and is updated.
     """
     outcomes: list[bool] = []
 
-    async def move(lead: Lead) -> None:
+    async def move(lead: LedGroup) -> None:
         # give up if the first AT_ONCE concurrent moves all failed: without the permission, each would time out
         has_first_round_failed = len(outcomes) >= AT_ONCE and not any(outcomes)
         if has_first_round_failed:

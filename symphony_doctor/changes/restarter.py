@@ -9,9 +9,16 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from symphony_doctor import polling
-from symphony_doctor.changes.leaders import GroupKey, Moved, leads_of, meta_leader, move_leaders, stalled_leads
+from symphony_doctor.changes.leaders import (
+    GroupKey,
+    LeaderMoveCounts,
+    leads_of,
+    meta_leader,
+    move_leaders,
+    stalled_leads,
+)
 from symphony_doctor.changes.safety_net import describe_losses
-from symphony_doctor.changes.session import Change, ChangeSession, Diagnosis, GateRefused
+from symphony_doctor.changes.session import ChangeSession, ConfirmedChange, Diagnosis, GateRefused
 from symphony_doctor.errors import NotDoneError
 from symphony_doctor.model import timing
 from symphony_doctor.model.cluster import Cluster, Node, with_earlier
@@ -23,12 +30,12 @@ from symphony_doctor.model.lookup import hangs, node_of, runs_without_server
 from symphony_doctor.model.offers import node_options
 from symphony_doctor.model.report import Report
 from symphony_doctor.model.steps import Goal
-from symphony_doctor.model.unloaded import unloaded_copies, unloaded_streams
+from symphony_doctor.model.unloaded import unloaded_replicas, unloaded_streams
 from symphony_doctor.model.words import first_few, plural
 from symphony_doctor.operations.shell import NodeFailed, NodeShell
-from symphony_doctor.safety.blind_restart import is_blind, is_cut_off
-from symphony_doctor.safety.gate import Consent, Gate
-from symphony_doctor.safety.recovery import StreamName, is_reporting, lagging, losses, still_runs
+from symphony_doctor.safety.blind_restart import is_cut_off, reports_no_streams
+from symphony_doctor.safety.gate import AcceptedRisks, Gate
+from symphony_doctor.safety.recovery import StreamName, is_reporting, lagging_streams_of, losses, still_runs
 from symphony_doctor.steps.containers import pod_of
 
 RECOVERY_SECONDS: Final = 180.0
@@ -58,19 +65,19 @@ class Restarter:
 
     def __init__(
         self,
-        change: Change,
-        consent: Consent,
+        change: ConfirmedChange,
+        accepted_risks: AcceptedRisks,
         within: float = RECOVERY_SECONDS,
         announce: Callable[[Operation], None] = lambda _: None,
     ) -> None:
-        """Prepare restarts in a confirmed ``change``. ``consent`` has the risks of a stop that the user accepts.
+        """Prepare restarts in a confirmed ``change``. ``accepted_risks`` has the risks of a stop that the user accepts.
 
         A node must recover ``within`` so many seconds. ``announce`` is called right before each operation.
         """
         self._change = change
         self._session = change.session
-        self.tell = change.session.dialogue.tell
-        self.consent = consent
+        self.notify = change.session.dialogue.notify
+        self.accepted_risks = accepted_risks
         self.within = within
         self._announce = announce
 
@@ -92,7 +99,7 @@ class Restarter:
         """
         name = shell.name
         # ask the gate first, so that no leader is moved for a stop that it refuses
-        if refusals := await self._session.objections((name,), operation, self.consent):
+        if refusals := await self._session.gate_refusals((name,), operation, self.accepted_risks):
             raise GateRefused((name,), operation, refusals[0])
         gate = Gate(self.cluster)
         node = node_of(self.cluster, name)
@@ -100,7 +107,7 @@ class Restarter:
         if stops_running_server and gate.has_quorum and gate.serves((name,)):
             moved = await move_leaders(self._session.keys, self.cluster, leads_of(self.cluster, node))
             if description := _describe_unmoved(moved):
-                self.tell(f"{name}: {description}")
+                self.notify(f"{name}: {description}")
         return await self.operate(shell, operation)
 
     async def operate(self, shell: NodeShell, operation: Operation) -> Diagnosis:
@@ -120,9 +127,9 @@ class Restarter:
         try:
             if operation is Operation.START:
                 self._announce(operation)
-                await self._change.start(shell, self.consent)
+                await self._change.start(shell, self.accepted_risks)
             else:
-                await self._change.stop([shell], self.consent, operation, ready=announce_stop)
+                await self._change.stop([shell], self.accepted_risks, operation, ready=announce_stop)
         except NodeFailed as error:
             after = await self._session.diagnose()
             if not node_of(self.cluster, name).is_up:
@@ -140,10 +147,10 @@ class Restarter:
         if not leads:
             return
         tried_groups.update(leads)
-        self.tell(f"{name}: {plural(len(leads), 'replica')} stalled; change the leaders ...")
+        self.notify(f"{name}: {plural(len(leads), 'replica')} stalled; change the leaders ...")
         moved = await move_leaders(self._session.keys, self.cluster, leads.values())
         if moved.without_access:
-            self.tell(f"{name}: no credentials for that. Use --temporary-keys or --repair-creds FILE")
+            self.notify(f"{name}: no credentials for that. Use --temporary-keys or --repair-creds FILE")
 
     async def recover(
         self, name: str, before: Diagnosis, *, is_up_enough: bool = False, former: str = "", is_repair: bool = False
@@ -173,13 +180,13 @@ class Restarter:
                     if not health_error:
                         return True
                     if recovery.tolerates_errors(diagnosis, attempt.waited, is_up_enough=is_up_enough):
-                        self.tell(f"{name} is up, but some findings on it remain")
+                        self.notify(f"{name} is up, but some findings on it remain")
                         return False
                 if recovery.is_over:
                     break
                 if recovery.is_stalled:
                     await self._move_stalled_leaders(name, tried_groups)
-                wait.obstacle = why_unrecovered or health_error
+                wait.blocker = why_unrecovered or health_error
         raise self._recovery_failure(name, recovery, former, why_unrecovered)
 
     async def _check_restore_points(self, name: str, *, is_up_enough: bool) -> None:
@@ -209,7 +216,7 @@ class Restarter:
 
     async def _require_no_deleted_data(self) -> None:
         """Compare the restore points, and raise ``DataDeleted`` if a server has deleted data after its start."""
-        if losses := describe_losses(await self._change.net.settle()):
+        if losses := describe_losses(await self._change.start_protection.settle()):
             raise DataDeleted(losses)
 
     def _recovery_failure(self, name: str, recovery: _Recovery, former_server_id: str, reason: str) -> RestartFailed:
@@ -290,7 +297,7 @@ class _Recovery:
 
     def has_gained_access(self, cluster: Cluster) -> bool:
         """Tell whether the doctor sees the streams only since the restart. A new finding can then be an old fault."""
-        return is_blind(self._cluster_before) and not is_blind(cluster)
+        return reports_no_streams(self._cluster_before) and not reports_no_streams(cluster)
 
     def tolerates_errors(self, diagnosis: Diagnosis, waited_seconds: float, *, is_up_enough: bool) -> bool:
         """Tell whether to stop waiting for a node that has recovered, although health errors on it remain.
@@ -420,7 +427,7 @@ class _Recovery:
 
         Busy replicas are never all in sync at the same moment. So one that was in sync once counts as recovered.
         """
-        lag_by_stream = lagging(self._cluster_before, cluster, self._name)
+        lag_by_stream = lagging_streams_of(self._cluster_before, cluster, self._name)
         if self._lagging is not None:
             lag_by_stream = {stream: lag for stream, lag in lag_by_stream.items() if stream in self._lagging}
         self._lagging = lag_by_stream
@@ -525,7 +532,7 @@ def _without_streams_of_later_restarts(diagnosis: Diagnosis, name: str) -> Diagn
     that this node has not loaded either are kept.
     """
     report, cluster = diagnosis
-    unloaded_elsewhere = unloaded_copies(cluster.nodes).keys() - unloaded_streams(node_of(cluster, name))
+    unloaded_elsewhere = unloaded_replicas(cluster.nodes).keys() - unloaded_streams(node_of(cluster, name))
     dropped_ids: set[str] = set()
     # a cause precedes its symptoms
     for reported in report.findings:
@@ -536,7 +543,7 @@ def _without_streams_of_later_restarts(diagnosis: Diagnosis, name: str) -> Diagn
     return replace(report, findings=remaining_findings), cluster
 
 
-def _describe_unmoved(moved: Moved) -> str:
+def _describe_unmoved(moved: LeaderMoveCounts) -> str:
     """Return a line on the leaders that were not moved; empty if all were."""
     parts = []
     if moved.without_access:

@@ -40,7 +40,7 @@ from symphony_doctor.safety.copy_room import lack_of_room, reserved_on
 from symphony_doctor.safety.node_store import StreamKey, meta_logs, will_be_clustered
 from symphony_doctor.safety.risky_start import LastRun
 
-_SWEEP_SECONDS: Final = timing.ORPHAN_SWEEP + 3.0
+_ORPHAN_CLEANUP_SECONDS: Final = timing.ORPHAN_CLEANUP + 3.0
 _LEADER_SECONDS: Final = 2 * timing.ELECTION
 """Seconds in which a started node must have a meta leader. Otherwise a later command compares its restore point."""
 
@@ -97,7 +97,7 @@ class StartProtectionState:
             if isinstance(node.store, Seen):
                 self.stores[node.directory] = node.store.value.path
             pending = self.pending.get(node.directory)
-            if pending and pending.cleanup_timer_began_at is None and risky_start.has_begun_sweep(cluster, node):
+            if pending and pending.cleanup_timer_began_at is None and risky_start.has_begun_orphan_timer(cluster, node):
                 pending.cleanup_timer_began_at = polling.now()
 
     def note_start(self, shell: NodeShell) -> None:
@@ -216,11 +216,11 @@ class StartRisks(Struct, frozen=True):
 
 
 class StartProtection(StartRisks, frozen=True):
-    """The restore points of a change. ``observe`` reads the cluster again, and ``tell`` prints a line of progress."""
+    """The restore points of a change. ``observe`` reads the cluster again, and ``notify`` prints a line of progress."""
 
     launches: Launches
     observe: Callable[[], Awaitable[Cluster]]
-    tell: Callable[[str], None]
+    notify: Callable[[str], None]
 
     async def keep(self, shell: NodeShell, at_risk: StreamsAtRisk, cluster: Cluster) -> None:
         """Copy the streams at risk of a stopped node to a new restore point. Raises ``NodeFailed``.
@@ -231,7 +231,7 @@ class StartProtection(StartRisks, frozen=True):
         if at_risk.streams:
             timestamp = time.strftime("%Y%m%d-%H%M%S", time.gmtime())
             point = f"{posixpath.dirname(at_risk.store)}/{POINT_PREFIX}{timestamp}-{secrets.token_hex(2)}"
-            self.tell(f"{shell.name}: keep a copy of {plural(len(at_risk.streams), 'stream')} for this start ...")
+            self.notify(f"{shell.name}: keep a copy of {plural(len(at_risk.streams), 'stream')} for this start ...")
             await restore_points.keep(shell, at_risk.store, point, at_risk.streams)
         pending = await self._take_over(shell, at_risk.store)
         if pending is None:
@@ -297,7 +297,7 @@ class StartProtection(StartRisks, frozen=True):
 
         seconds = self._seconds_until_last_cleanup()
         if seconds > 0:
-            self.tell(f"Waiting {seconds:.0f} s, to see whether the started server keeps all its streams ...")
+            self.notify(f"Waiting {seconds:.0f} s, to see whether the started server keeps all its streams ...")
             await asyncio.sleep(seconds)
 
     async def _is_meta_leader_awaited(self, cluster: Cluster) -> bool:
@@ -314,7 +314,7 @@ class StartProtection(StartRisks, frozen=True):
     def _seconds_until_last_cleanup(self) -> float:
         """Return the time until all orphan cleanups whose timer has begun are over. It is not positive if they are."""
         timer_starts = [pending.cleanup_timer_began_at for pending in self.state.pending.values()]
-        cleanup_ends = [began_at + _SWEEP_SECONDS for began_at in timer_starts if began_at is not None]
+        cleanup_ends = [began_at + _ORPHAN_CLEANUP_SECONDS for began_at in timer_starts if began_at is not None]
         return max(cleanup_ends, default=0.0) - polling.now()
 
     async def _compare(self, pending: _PendingPoints, cluster: Cluster) -> tuple[RestorePoint, ...]:
@@ -325,7 +325,7 @@ class StartProtection(StartRisks, frozen=True):
         """
         node = node_at(cluster, pending.shell)
         timer_began_at = pending.cleanup_timer_began_at
-        is_cleanup_over = timer_began_at is not None and polling.now() > timer_began_at + timing.ORPHAN_SWEEP
+        is_cleanup_over = timer_began_at is not None and polling.now() > timer_began_at + timing.ORPHAN_CLEANUP
         points_with_losses = []
         if node is not None and node.is_up and is_cleanup_over:
             points_with_losses = await self._reduce_to_lost_streams(pending, cluster, node)
@@ -351,7 +351,7 @@ class StartProtection(StartRisks, frozen=True):
                 if lost_streams:
                     points_with_losses.append(RestorePoint(path + COMPARED_SUFFIX, lost_streams))
         except NodeFailed as error:
-            self.tell(str(error))
+            self.notify(str(error))
         return points_with_losses
 
     @asynccontextmanager
@@ -373,7 +373,7 @@ class StartProtection(StartRisks, frozen=True):
             self.state.open_changes -= 1
             if is_outermost:
                 for pending in self.state.pending.values():
-                    self.tell(f"{pending.shell.name}: kept, and not compared yet: {', '.join(sorted(pending.paths))}")
+                    self.notify(f"{pending.shell.name}: kept, and not compared yet: {', '.join(sorted(pending.paths))}")
 
 
 def describe_losses(remaining: RemainingPoints) -> str:

@@ -1,7 +1,7 @@
 """The session of every change: plan, confirm, lock, diagnose again, run, record.
 
 A command plans with a ``ChangeSession``, and runs its steps in ``async with session.change() as change``.
-Only that ``Change`` can stop or start a node.
+Only that ``ConfirmedChange`` can stop or start a node.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ from symphony_doctor.operations import services
 from symphony_doctor.operations.processes import Launch, ServerResources, has_no_process, sign_of_life, unit_state
 from symphony_doctor.operations.shell import NodeFailed, NodeShell
 from symphony_doctor.polling import poll
-from symphony_doctor.safety.gate import Consent, Gate, Ground, Objection
+from symphony_doctor.safety.gate import AcceptedRisks, Gate, GateRefusal, RefusalKind
 from symphony_doctor.safety.passing import seconds_to_wait
 from symphony_doctor.sources.deadline import pause_after
 from symphony_doctor.sources.kubernetes.discovery import with_containers
@@ -59,7 +59,7 @@ class Declined(NotDoneError):  # noqa: N818 - named by what it is
     """The plan was not confirmed."""
 
 
-class Outdated(NotDoneError):  # noqa: N818 - named by what it is
+class ClusterChanged(NotDoneError):  # noqa: N818 - named by what it is
     """The cluster changed after planning, so the plan was not applied."""
 
     def __init__(self, difference: str) -> None:
@@ -69,12 +69,12 @@ class Outdated(NotDoneError):  # noqa: N818 - named by what it is
 class GateRefused(NotDoneError, RepairFailed):  # noqa: N818 - named by what it is
     """The gate has refused a stop or a start, so the nodes were not touched."""
 
-    def __init__(self, names: Iterable[str], operation: Operation, objection: Objection) -> None:
-        self.objection = objection
+    def __init__(self, names: Iterable[str], operation: Operation, gate_refusal: GateRefusal) -> None:
+        self.gate_refusal = gate_refusal
         nodes = tuple(names)
         verb = "stopped" if operation is Operation.STOP else f"{operation}ed"
         was_or_were = "were" if len(nodes) > 1 else "was"
-        super().__init__(f"{join_names(nodes)} {was_or_were} not {verb}: {objection.sentence}")
+        super().__init__(f"{join_names(nodes)} {was_or_were} not {verb}: {gate_refusal.sentence}")
 
 
 class Observer(Protocol):
@@ -201,7 +201,7 @@ class ChangeSession:
         return TemporaryKeys(
             repair_access=self.access,
             journal=self.journal,
-            tell=self.dialogue.warn,
+            notify=self.dialogue.warn,
             seconds=self.request.seconds,
             are_lasting=self.options.lasting_keys,
         )
@@ -289,15 +289,17 @@ class ChangeSession:
             return is_reached(report)
         return False
 
-    async def objections(self, names: Sequence[str], operation: Operation, consent: Consent) -> tuple[Objection, ...]:
-        """Return why an operation on the nodes ``names`` is unsafe, except for the accepted risks in ``consent``.
+    async def gate_refusals(
+        self, names: Sequence[str], operation: Operation, accepted_risks: AcceptedRisks
+    ) -> tuple[GateRefusal, ...]:
+        """Return why an operation on the nodes ``names`` is unsafe, except for the ``accepted_risks``.
 
         Read the cluster repeatedly while the answer can still change: elections end, and replicas catch up.
         """
         is_restart_for_key = operation is not Operation.START and self.key_starts.keys() == set(names)
         if is_restart_for_key:
             # this restart gives the doctor its system login; until then it cannot see all streams, so accept that risk
-            consent = replace(consent, unknown=True)
+            accepted_risks = replace(accepted_risks, unknown=True)
         gate = Gate(self.cluster)
         async for attempt in poll(every=timing.SAMPLE_PAUSE):
             # the first attempt uses the stored state; later ones compare a new sample with the previous one
@@ -307,20 +309,22 @@ class ChangeSession:
                 cluster = self.remember(with_earlier(current, earlier))
                 gate = Gate(cluster)
             waited_seconds = attempt.waited
-            useful_seconds = seconds_to_wait(gate, names, operation, consent, self._nodes_that_reported, self.elections)
+            useful_seconds = seconds_to_wait(
+                gate, names, operation, accepted_risks, self._nodes_that_reported, self.elections
+            )
             if waited_seconds >= useful_seconds:
                 break
-        return gate.without_consent(names, operation, consent)
+        return gate.unaccepted_refusals(names, operation, accepted_risks)
 
     @asynccontextmanager
     async def change(
         self, question: str = APPLY, *, nodes: Collection[NodeShell | Path] | None = None, is_exclusive: bool = True
-    ) -> AsyncIterator[Change]:
+    ) -> AsyncIterator[ConfirmedChange]:
         """Confirm the plan that was made from ``cluster``, lock, and diagnose again. One block may be inside another.
 
         The ``question`` is empty if the command has its confirmation already. ``nodes`` must be locked, by default
         those that are up; all others are locked if they can be. A change that is not exclusive locks only the journal.
-        Raises ``Declined``, ``LockedError`` or ``Outdated``.
+        Raises ``Declined``, ``LockedError`` or ``ClusterChanged``.
 
         Under the locks, also remove the temporary signing keys that interrupted commands have left. At the end, compare
         the restore points of risky starts, and raise ``NotDoneError`` if a server has deleted data.
@@ -342,12 +346,12 @@ class ChangeSession:
                 if await self._remove_left_keys():
                     await self._refresh()
             self.locks.has_changed = True
-            change = Change(self)
-            async with change.net.comparing_at_end():
+            change = ConfirmedChange(self)
+            async with change.start_protection.comparing_at_end():
                 yield change
 
     async def _require_nodes_still_up(self, planned: Cluster) -> None:
-        """Read the cluster again, and raise ``Outdated`` if a node that was up for the plan is no longer up."""
+        """Read the cluster again, and raise ``ClusterChanged`` if a node that was up for the plan is no longer up."""
         # try twice, because one request to a busy server can fail
         async for attempt in poll(every=_RETRY_PAUSE_SECONDS):
             await self._refresh()
@@ -356,7 +360,7 @@ class ChangeSession:
                 return
             if attempt.count > 1:
                 verb = "are" if len(lost) > 1 else "is"
-                raise Outdated(f"{join_names(lost)} {verb} no longer up")
+                raise ClusterChanged(f"{join_names(lost)} {verb} no longer up")
 
     async def _refresh(self) -> None:
         """Read the cluster again, and run the session's checks if it has any."""
@@ -424,7 +428,7 @@ def _nodes_no_longer_up(earlier: Cluster, current: Cluster) -> list[str]:
     return lost
 
 
-class Change:
+class ConfirmedChange:
     """A confirmed change that holds the locks. Only ``ChangeSession.change`` makes one.
 
     Its methods raise ``NodeFailed``.
@@ -432,12 +436,14 @@ class Change:
 
     def __init__(self, session: ChangeSession) -> None:
         self.session = session
-        self.net = StartProtection(session.protection_state, session.launches, session.observe, session.dialogue.warn)
+        self.start_protection = StartProtection(
+            session.protection_state, session.launches, session.observe, session.dialogue.warn
+        )
 
     async def stop(
         self,
         nodes: Sequence[NodeShell],
-        consent: Consent,
+        accepted_risks: AcceptedRisks,
         operation: Operation = Operation.STOP,
         *,
         ready: Callable[[], Awaitable[None]] | None = None,
@@ -445,14 +451,14 @@ class Change:
     ) -> None:
         """Read the cluster again, and stop or restart nodes in turn if the gate finds that safe now.
 
-        ``consent`` has the risks that the user has accepted. ``ready`` runs between the gate's agreement and the first
-        stop. ``resources_by_node`` has the store and the ports of nodes that the session's snapshot lacks, by name;
-        these show whether a server has ended. Raises ``GateRefused``, also if a server outlives its stop.
+        ``accepted_risks`` has the risks that the user has accepted. ``ready`` runs between the gate's agreement and the
+        first stop. ``resources_by_node`` has the store and the ports of nodes that the session's snapshot lacks, by
+        name; these show whether a server has ended. Raises ``GateRefused``, also if a server outlives its stop.
         """
         # a planned outage accepts every risk, and waiting for the gate would prolong the outage
-        if nodes and not consent.is_outage:
+        if nodes and not accepted_risks.is_outage:
             await self.session.observe()
-            await self._ask_gate([node.name for node in nodes], operation, consent)
+            await self._ask_gate([node.name for node in nodes], operation, accepted_risks)
         needing_restore_point: set[str] = set()
         if operation is Operation.RESTART:
             needing_restore_point = await self._check_before_restart(nodes)
@@ -464,17 +470,17 @@ class Change:
                 resources = resources_by_node[node.name]
             else:
                 resources = server_resources_in(self.session.cluster, node)
-            self._remember_if_running(node, consent)
+            self._remember_if_running(node, accepted_risks)
             if operation is Operation.STOP:
                 await self._end(node, resources, operation)
             else:
                 await self._restart(node, resources, is_risky=node.name in needing_restore_point)
 
-    def _remember_if_running(self, node: NodeShell, consent: Consent) -> None:
+    def _remember_if_running(self, node: NodeShell, accepted_risks: AcceptedRisks) -> None:
         """Record that a node ran before the doctor stopped it, so that the runner starts it again after a failure."""
         observed = node_at(self.session.cluster, node)
         if observed is not None and observed.is_up:
-            self.session.launches.stopped[node.place.place] = StoppedNode(node, consent)
+            self.session.launches.stopped[node.place.place] = StoppedNode(node, accepted_risks)
 
     async def _check_before_restart(self, nodes: Sequence[NodeShell]) -> set[str]:
         """Check that nodes may start again, before any of them stops. Raises ``GateRefused``.
@@ -490,28 +496,28 @@ class Change:
                 needing_restore_point.add(node.name)
         return needing_restore_point
 
-    async def start(self, node: NodeShell, consent: Consent, *, is_changed: bool = False) -> None:
+    async def start(self, node: NodeShell, accepted_risks: AcceptedRisks, *, is_changed: bool = False) -> None:
         """Read the cluster again, and start a node if the gate finds that safe now. Raises ``GateRefused``.
 
         First copy the streams that the server could delete to a restore point. If they need one while an earlier server
-        keeps running, only warn. ``consent`` has the risks that the user has accepted. With ``is_changed``, the command
-        has changed the node's store or name.
+        keeps running, only warn. ``accepted_risks`` has the risks that the user has accepted. With ``is_changed``, the
+        command has changed the node's store or name.
         """
         cluster = await self.session.observe()
         observed = node_at(cluster, node)
-        if not consent.is_outage:
+        if not accepted_risks.is_outage:
             name = observed.name if observed else node.name
-            await self._ask_gate([name], Operation.START, consent)
+            await self._ask_gate([name], Operation.START, accepted_risks)
         self._require_start_permitted(node, Operation.START)
         resources = server_resources_in(cluster, node)
-        store = await self.net.find_store(node, cluster)
+        store = await self.start_protection.find_store(node, cluster)
         await self._require_whole_store(node, store)
 
         has_running_process = bool(await sign_of_life(node, resources))
         if not has_running_process:
             await self.keep_streams(node, is_changed=is_changed)
         else:
-            at_risk = await self.net.examine(node, cluster, is_changed=is_changed)
+            at_risk = await self.start_protection.examine(node, cluster, is_changed=is_changed)
             if at_risk.needs_restore_point:
                 # if this server is shutting down, the next one would start without a restore point
                 if why_not_ended := await services.wait_for_end(node, resources):
@@ -522,10 +528,10 @@ class Change:
 
         # a server that starts with an empty store can drop the messages of interest streams
         empty_servers = [observed.peer_name] if observed and may_start_empty(observed) else []
-        async with self.holding_interest(empty_servers):
+        async with self.protecting_interest_streams(empty_servers):
             await self._launch(node, resources)
 
-    def holding_interest(self, servers: Collection[str]) -> AbstractAsyncContextManager[None]:
+    def protecting_interest_streams(self, servers: Collection[str]) -> AbstractAsyncContextManager[None]:
         """Return a context that protects the interest streams, for a block in which ``servers`` get empty replicas."""
         if not servers:
             return nullcontext()
@@ -544,14 +550,16 @@ class Change:
         self, node: NodeShell, operation: Operation, *, is_changed: bool = False, changed_with: Collection[str] = ()
     ) -> StreamsAtRisk:
         """Return the streams that a node's next start endangers. Raises ``GateRefused`` if their copy lacks room."""
-        at_risk = await self.net.examine(node, self.session.cluster, is_changed=is_changed, changed_with=changed_with)
+        at_risk = await self.start_protection.examine(
+            node, self.session.cluster, is_changed=is_changed, changed_with=changed_with
+        )
         if at_risk.refusal:
-            raise GateRefused((node.name,), operation, Objection(Ground.NEXT_START, at_risk.refusal))
+            raise GateRefused((node.name,), operation, GateRefusal(RefusalKind.NEXT_START, at_risk.refusal))
         return at_risk
 
-    async def _ask_gate(self, names: Sequence[str], operation: Operation, consent: Consent) -> None:
-        """Raise ``GateRefused`` if an operation on these nodes has a risk that ``consent`` does not accept."""
-        if refusals := await self.session.objections(names, operation, consent):
+    async def _ask_gate(self, names: Sequence[str], operation: Operation, accepted_risks: AcceptedRisks) -> None:
+        """Raise ``GateRefused`` if an operation on these nodes has a risk that ``accepted_risks`` does not accept."""
+        if refusals := await self.session.gate_refusals(names, operation, accepted_risks):
             raise GateRefused(names, operation, refusals[0])
 
     def _require_start_permitted(self, node: NodeShell, operation: Operation) -> None:
@@ -560,20 +568,22 @@ class Change:
         observed = node_at(cluster, node)
         if observed is None:
             return
-        if refusal := Gate(cluster).veto(observed):
+        if refusal := Gate(cluster).absolute_refusal(observed):
             raise GateRefused((node.name,), operation, refusal)
 
     @staticmethod
     async def _require_whole_store(node: NodeShell, store: str) -> None:
         """Raise ``GateRefused`` if the copy of a store to this node is unfinished. The user cannot override that."""
         if store and await node.exists(f"{posixpath.dirname(store)}/{UNFINISHED_COPY}"):
-            objection = Objection(Ground.NEXT_START, "The copy of its store is not complete", advice=repair_advice())
-            raise GateRefused((node.name,), Operation.START, objection)
+            gate_refusal = GateRefusal(
+                RefusalKind.NEXT_START, "The copy of its store is not complete", advice=repair_advice()
+            )
+            raise GateRefused((node.name,), Operation.START, gate_refusal)
 
     async def keep_streams(self, node: NodeShell, *, is_changed: bool = False) -> None:
         """Copy the endangered streams of a node to a restore point. The node must be down in the newest snapshot."""
         at_risk = await self.examine(node, Operation.START, is_changed=is_changed)
-        await self.net.keep(node, at_risk, self.session.cluster)
+        await self.start_protection.keep(node, at_risk, self.session.cluster)
 
     async def _restart(self, node: NodeShell, resources: ServerResources, *, is_risky: bool) -> None:
         """Restart a node. If its start ``is_risky``, make a restore point while it is down.
@@ -599,7 +609,7 @@ class Change:
             launches.unstopped.add(node.place.place)
             text = f"`{node.service_command('stop')}` does not stop it, and {why_not_ended}"
             advice = "If it was started by hand, end it and start its service. Otherwise use --service"
-            raise GateRefused((node.name,), operation, Objection(Ground.UNKNOWN, text, advice=advice))
+            raise GateRefused((node.name,), operation, GateRefusal(RefusalKind.UNKNOWN, text, advice=advice))
 
     async def _launch(
         self, node: NodeShell, resources: ServerResources, operation: Operation = Operation.START
@@ -641,5 +651,5 @@ class Change:
         """Keep a node that is down from starting again. Return the result; empty if its service cannot be disabled."""
         # stop it although it is down: its service manager may still try to start it, or its process may hang
         self.leave_stopped(node)
-        await self.stop([node], Consent(down=True))
+        await self.stop([node], AcceptedRisks(down=True))
         return await services.disable(node)

@@ -15,10 +15,10 @@ from symphony_doctor.changes import journal as journals
 from symphony_doctor.changes import system_key
 from symphony_doctor.changes.access import RepairAccess
 from symphony_doctor.changes.restarter import Restarter, operation_for
-from symphony_doctor.changes.session import Change, ChangeSession, Outdated
+from symphony_doctor.changes.session import ChangeSession, ClusterChanged, ConfirmedChange
 from symphony_doctor.errors import NotDoneError
 from symphony_doctor.formats.nats import nkey
-from symphony_doctor.jetstream.login import Endpoint
+from symphony_doctor.jetstream.login import LoginEndpoint
 from symphony_doctor.model.action import Refusal, RepairFailed, RepairRefused
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.command import Operation, doctor_line
@@ -31,13 +31,13 @@ from symphony_doctor.model.words import first_few, join_names, plural
 from symphony_doctor.operations.shell import NodeFailed, NodeShell
 from symphony_doctor.polling import poll
 from symphony_doctor.safety.blind_restart import (
-    consent_to_restart,
+    accepted_risks_of_restart,
     is_cut_off,
     lacking_files,
     needs_pause,
-    restart_obstacle,
+    refusal_of_key_restart,
 )
-from symphony_doctor.safety.gate import Gate, Ground, causes_of
+from symphony_doctor.safety.gate import Gate, RefusalKind, causes_of
 from symphony_doctor.safety.lost_machines import is_host_unreachable
 from symphony_doctor.safety.recovery import server_id
 
@@ -155,7 +155,7 @@ def plan_key(
     ``lost`` are the nodes that never return. Unless it is ``None``, the last resort is a restart that pauses writes.
     """
     try:
-        system_key.seed_holder(access, cluster)
+        system_key.node_with_operator_seed(access, cluster)
     except RepairRefused as error:
         return Refusal(str(error))
     if _has_system_login(cluster):
@@ -216,7 +216,7 @@ def _plan_extra_restart(
 
     refusal_by_node = {}
     for node, shell, why_unsuitable in cheapest_first:
-        refusal = why_unsuitable or restart_obstacle(gate, node, operation_for(node))
+        refusal = why_unsuitable or refusal_of_key_restart(gate, node, operation_for(node))
         if not refusal:
             return KeyPlan(node.name, is_extra=True, lines=(_ADD_KEY_LINE, *_restart_lines(gate, node, shell)))
         refusal_by_node[node.name] = refusal
@@ -233,7 +233,7 @@ def _plan_restart_with_pause(gate: Gate, candidates: Sequence[_Candidate]) -> Ke
     for node, shell, why_unsuitable in candidates:
         if not node.is_up or why_unsuitable:
             continue
-        if not restart_obstacle(gate, node, Operation.RESTART, pauses=True):
+        if not refusal_of_key_restart(gate, node, Operation.RESTART, pauses=True):
             lines = (_ADD_KEY_LINE, *_restart_lines(gate, node, shell), _PAUSE_LINE)
             return KeyPlan(node.name, is_extra=True, lines=lines, pauses=True)
     return None
@@ -299,9 +299,9 @@ def _causes_of_refusals(gate: Gate, nodes: Sequence[Node]) -> Iterator[tuple[str
     """Yield the check code and the node name of each finding that can explain why these nodes must not restart."""
     for node in nodes:
         if node.is_down:
-            yield from causes_of(Ground.CONFIGURATION, node.name)
-        for objection in gate.objections((node.name,), operation_for(node)):
-            yield from causes_of(objection.ground, node.name)
+            yield from causes_of(RefusalKind.CONFIGURATION, node.name)
+        for gate_refusal in gate.gate_refusals((node.name,), operation_for(node)):
+            yield from causes_of(gate_refusal.ground, node.name)
 
 
 def _refusal_advice(
@@ -335,7 +335,7 @@ def unread_key_candidates(cluster: Cluster, access: RepairAccess) -> list[str]:
         # a node has a directory only if the doctor was given access to its files
         if node.directory is not None or is_host_unreachable(cluster, node):
             continue
-        if node.is_down or not restart_obstacle(gate, node, Operation.RESTART):
+        if node.is_down or not refusal_of_key_restart(gate, node, Operation.RESTART):
             names.append(node.name)
     return names
 
@@ -372,7 +372,7 @@ def _restart_lines(gate: Gate, node: Node, shell: NodeShell) -> Iterator[str]:
 
 
 @asynccontextmanager
-async def adding_key(change: Change, plan: KeyPlan) -> AsyncIterator[None]:
+async def adding_key(change: ConfirmedChange, plan: KeyPlan) -> AsyncIterator[None]:
     """Add the signing key to the system account, or continue an interrupted attempt.
 
     If the block does not restart the plan's node (``plan.is_extra``), that happens before the block, with a restart if
@@ -393,10 +393,10 @@ async def adding_key(change: Change, plan: KeyPlan) -> AsyncIterator[None]:
         addition.cancel()
 
 
-async def _restart_for_key(change: Change, plan: KeyPlan) -> None:
+async def _restart_for_key(change: ConfirmedChange, plan: KeyPlan) -> None:
     """Restart the plan's node so that it loads the system account's new signing key, and wait until it has recovered.
 
-    Raises ``Outdated`` if a new diagnosis shows that the node cannot be used for this any more.
+    Raises ``ClusterChanged`` if a new diagnosis shows that the node cannot be used for this any more.
     """
     session = change.session
     name = plan.node
@@ -404,10 +404,10 @@ async def _restart_for_key(change: Change, plan: KeyPlan) -> None:
     node = cluster.node(name) or Node(name)
     shells = session.shells
     if name not in shells:
-        raise Outdated(f"{name} is unreachable")
+        raise ClusterChanged(f"{name} is unreachable")
     if reason := _why_unsuitable(cluster, node, shells[name]):
-        raise Outdated(reason)
-    accepted_risks = consent_to_restart(cluster, node, pauses=plan.pauses)
+        raise ClusterChanged(reason)
+    accepted_risks = accepted_risks_of_restart(cluster, node, pauses=plan.pauses)
     restarter = Restarter(change, accepted_risks)
     operation = operation_for(node)
     # without a quorum the node cannot become healthy, so wait only until it is up
@@ -424,7 +424,7 @@ class KeyAddition:
     """One attempt to add the key, with its step in the journal."""
 
     _key: system_key.SystemKey
-    _record: journals.StepRecord | None = None
+    _record: journals.StepJournal | None = None
     _needs_push = False
     """the key was written, and a node that was down may lack it"""
     _last_message = ""
@@ -454,7 +454,7 @@ class KeyAddition:
         Otherwise, or if the
         push fails, schedule the key for the next start of the plan's node. A plan without a node relies on the push,
         so it
-        raises ``Outdated`` if no server accepts the key; ``finish`` retries a failed push.
+        raises ``ClusterChanged`` if no server accepts the key; ``finish`` retries a failed push.
         """
         async with self._reporting_failure():
             node = self._session.cluster.node(self._plan.node)
@@ -476,7 +476,7 @@ class KeyAddition:
                 self._session.key_starts[self._plan.node] = self._around_start
             elif not self._needs_push:
                 # no push was begun, and the plan has no node that could load the key
-                raise Outdated("no server accepts the key")
+                raise ClusterChanged("no server accepts the key")
 
     async def finish(self) -> None:
         """Push the system account's new key if some nodes may still lack it, and diagnose again with the new access.
@@ -565,7 +565,7 @@ class KeyAddition:
         return False
 
     async def _complete_step(
-        self, record: journals.StepRecord, key: system_key.SystemKey, accepting_servers: list[Endpoint]
+        self, record: journals.StepJournal, key: system_key.SystemKey, accepting_servers: list[LoginEndpoint]
     ) -> None:
         """Finish the journal's step for the system account's new key, which the ``accepting_servers`` have loaded.
 
@@ -583,7 +583,7 @@ class KeyAddition:
         record.write(journals.DONE, message)
         if message != self._last_message:
             undo_command = doctor_line("fix undo", record.template.step)
-            self._session.dialogue.tell(f"{message}. To remove it: {undo_command}")
+            self._session.dialogue.notify(f"{message}. To remove it: {undo_command}")
         self._last_message = message
 
     @asynccontextmanager
@@ -603,7 +603,7 @@ class KeyAddition:
                 message += f". To remove what was written: {doctor_line('fix undo', self._record.template.step)}"
             if self._plan.is_extra:
                 raise KeyFailed(message) from None
-            self._session.dialogue.tell(message)
+            self._session.dialogue.notify(message)
 
 
 def _step_id_for_key(journal: journals.Journal, public_key: str) -> str:

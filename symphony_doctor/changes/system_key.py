@@ -34,7 +34,7 @@ from symphony_doctor.formats.nats.seeds import derived_seed, seeds_in
 from symphony_doctor.jetstream import resolvers
 from symphony_doctor.jetstream.account_edit import editing
 from symphony_doctor.jetstream.errors import RequestFailed
-from symphony_doctor.jetstream.login import Endpoint, connect
+from symphony_doctor.jetstream.login import LoginEndpoint, connect
 from symphony_doctor.model.action import Access, RepairFailed, RepairRefused
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.command import doctor_command, repair_advice
@@ -84,7 +84,7 @@ class SystemKey(Struct, frozen=True):
         return seed
 
     @property
-    def endpoints(self) -> list[Endpoint]:
+    def endpoints(self) -> list[LoginEndpoint]:
         """Return the servers that are up."""
         return endpoints_of(self.cluster, self.repair_access)
 
@@ -105,7 +105,7 @@ class SystemKey(Struct, frozen=True):
         """Return a copy in whose JWT the doctor's key is derived from ``salt``. An empty salt removes the key."""
         return replace(self, jwt=with_lasting_key(self.jwt, self.operator, salt))
 
-    def _with_newest_jwt(self, jwt_copies: resolvers.Copies, min_servers: int) -> SystemKey:
+    def _with_newest_jwt(self, jwt_copies: resolvers.ResolverCopies, min_servers: int) -> SystemKey:
         """Return a copy of this object with the newest of the servers' JWTs, or this object if its JWT is the newest.
 
         A different JWT of the same age wins over this object's. Raises ``JwtChangeError``, for example if fewer than
@@ -123,7 +123,7 @@ class SystemKey(Struct, frozen=True):
         """Return a temporary system user, signed by the doctor's key, that may read and push JWTs."""
         return temporary_user(Access(self.jwt.subject, resolvers.SUBJECTS), self.seed or "", time.time())
 
-    async def accepting(self) -> list[Endpoint]:
+    async def accepting(self) -> list[LoginEndpoint]:
         """Try a login with the doctor's key at each running server, and return those that accept it."""
         if not self.seed:
             return []
@@ -137,7 +137,7 @@ class SystemKey(Struct, frozen=True):
             shell = local_shell(name, self.repair_access.directories[name], os.environ)
         await files.write(shell, self.path, self.jwt.text.encode(), kept="")
 
-    async def push(self, through: Iterable[Endpoint]) -> int:
+    async def push(self, through: Iterable[LoginEndpoint]) -> int:
         """Push the system account's JWT to all servers, and return how many accept the key. Raises ``RepairFailed``.
 
         ``through`` are servers that accept the key already; the doctor logs in at one of them. Retry until all running
@@ -160,7 +160,7 @@ class SystemKey(Struct, frozen=True):
                 failure = f"cannot change the JWT of the system account: {error}"
         raise RepairFailed(failure)
 
-    async def _push_once(self, through: Iterable[Endpoint], min_servers: int) -> None:
+    async def _push_once(self, through: Iterable[LoginEndpoint], min_servers: int) -> None:
         """Log in at one of the servers ``through``, add the doctor's key to the newest JWT, and push that to all.
 
         At least ``min_servers`` must confirm it.
@@ -213,7 +213,7 @@ class SystemKey(Struct, frozen=True):
         without_key = self._reissued(salt="")
         await without_key.write()
 
-    async def _remove_from_servers(self, accepting_servers: list[Endpoint]) -> None:
+    async def _remove_from_servers(self, accepting_servers: list[LoginEndpoint]) -> None:
         """Push a JWT without the key, and wait until no server accepts the key. Raises ``RepairFailed`` otherwise."""
         async with connect(accepting_servers, self._make_user(), self.seconds) as client:
             try:
@@ -238,10 +238,10 @@ class SystemKey(Struct, frozen=True):
         raise RepairFailed(f"the key is still accepted by {addresses}")
 
 
-async def accepting(endpoints: Iterable[Endpoint], user: Credentials, seconds: float) -> list[Endpoint]:
+async def accepting(endpoints: Iterable[LoginEndpoint], user: Credentials, seconds: float) -> list[LoginEndpoint]:
     """Return the servers at which a user can log in."""
 
-    async def try_login(endpoint: Endpoint) -> Endpoint | None:
+    async def try_login(endpoint: LoginEndpoint) -> LoginEndpoint | None:
         try:
             async with connect((endpoint,), user, seconds):
                 return endpoint
@@ -252,7 +252,7 @@ async def accepting(endpoints: Iterable[Endpoint], user: Credentials, seconds: f
     return [endpoint for endpoint in results if endpoint is not None]
 
 
-def seed_holder(repair_access: RepairAccess, cluster: Cluster) -> Node:
+def node_with_operator_seed(repair_access: RepairAccess, cluster: Cluster) -> Node:
     """Return a node whose symphony.config has the operator's seed, preferably one on this machine.
 
     Without such a node, or if the system account is unknown, raise ``RepairRefused`` with the reason and advice.
@@ -294,13 +294,13 @@ async def find(repair_access: RepairAccess, cluster: Cluster, seconds: float, na
     """
     account = system_account(cluster) or ""
     trusted_keys = trusted_signers(cluster)
-    seed_node = seed_holder(repair_access, cluster)
+    seed_node = node_with_operator_seed(repair_access, cluster)
     node = _node_to_write_to(repair_access, cluster, name, fallback=seed_node)
     path = f"{node.account_files.where}/{account}.jwt"
 
     symphony_config = await repair_access.symphony_config(seed_node.name) or b""
     account_files = await repair_access.account_files(account, cluster.nodes)
-    operator_seeds = seeds_in(symphony_config, nkey.Kind.OPERATOR)
+    operator_seeds = seeds_in(symphony_config, nkey.NkeyKind.OPERATOR)
     trusted_seeds = {key: seed for key, seed in operator_seeds.items() if key in trusted_keys}
     valid_jwts = list(trusted_jwts((*account_files, symphony_config), account, trusted_keys))
     if not valid_jwts or not trusted_seeds:

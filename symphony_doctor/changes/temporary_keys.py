@@ -19,9 +19,9 @@ from symphony_doctor.changes.journal import Journal, last_entry_by_step
 from symphony_doctor.cleanup import needing_cleanup, uninterrupted
 from symphony_doctor.errors import DoctorError
 from symphony_doctor.jetstream.account_edit import EndedEdits
-from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.jetstream.client import JetStreamClient
 from symphony_doctor.jetstream.errors import FAILURES
-from symphony_doctor.jetstream.login import Endpoint
+from symphony_doctor.jetstream.login import LoginEndpoint
 from symphony_doctor.jetstream.renewing import connect_renewing
 from symphony_doctor.jetstream.resolvers import SUBJECTS
 from symphony_doctor.model.action import Access, RepairRefused
@@ -62,12 +62,12 @@ class KeyRecord(Struct, frozen=True):
 class TemporaryKeys(Struct, frozen=True):
     """The manager of temporary signing keys. It edits account JWTs with the operator's seed from symphony.config.
 
-    ``tell`` prints a warning, and ``seconds`` is the timeout of a connection. With ``are_lasting``, new keys stay.
+    ``notify`` prints a warning, and ``seconds`` is the timeout of a connection. With ``are_lasting``, new keys stay.
     """
 
     repair_access: RepairAccess
     journal: Journal
-    tell: Callable[[str], None]
+    notify: Callable[[str], None]
     seconds: float
     are_lasting: bool = False
 
@@ -97,7 +97,7 @@ class TemporaryKeys(Struct, frozen=True):
         leftover_keys = self.leftovers(cluster)
         if not self.repair_access.can_edit_accounts(cluster):
             for account, public in leftover_keys:
-                self.tell(
+                self.notify(
                     f"account {account} still has the temporary signing key {public} of an interrupted "
                     "repair. To remove it, run this as root on a node, with access to the system account"
                 )
@@ -107,7 +107,7 @@ class TemporaryKeys(Struct, frozen=True):
                 await clients.remove_key(account, public)
 
 
-class Login(Struct):
+class RenewableLogin(Struct):
     """The current ``user`` for an access. It is replaced when the servers reject it."""
 
     access: Access
@@ -121,7 +121,7 @@ class AccountClients(AsyncExitStack):
     ``RepairRefused``, and are valid for ``lifetime`` seconds.
     """
 
-    def __init__(self, keys: TemporaryKeys, cluster: Cluster, endpoints: list[Endpoint], lifetime: float) -> None:
+    def __init__(self, keys: TemporaryKeys, cluster: Cluster, endpoints: list[LoginEndpoint], lifetime: float) -> None:
         """Prepare logins at the ``endpoints``, whose temporary users are valid for ``lifetime`` seconds."""
         super().__init__()
         self.cluster = cluster
@@ -133,25 +133,25 @@ class AccountClients(AsyncExitStack):
         """the number of servers that must respond before a JWT is changed"""
         self._added_keys: dict[str, str] = {}
         """the temporary public keys that are still to be removed, by account"""
-        self._opened: tuple[AccountLogins, JetStream] | None = None
+        self._opened: tuple[AccountLogins, JetStreamClient] | None = None
         """the editor of account JWTs and its client of the system account, once ``open`` has made them"""
         self._open_lock = asyncio.Lock()
         self._ended_edits = EndedEdits()
         """the finished JWT edits, which watch briefly in the background for late updates by other programs"""
 
     @asynccontextmanager
-    async def client(self, access: Access) -> AsyncIterator[JetStream]:
+    async def client(self, access: Access) -> AsyncIterator[JetStreamClient]:
         """Log in and connect."""
         async with self.log_in(access) as login, self.connect(login) as client:
             yield client
 
-    async def system(self, subjects: tuple[str, ...]) -> JetStream:
+    async def system(self, subjects: tuple[str, ...]) -> JetStreamClient:
         """Return a client of the system account for requests to ``subjects``. It is closed with this object."""
         access = Access(system_account(self.cluster) or "", subjects)
         return await self.enter_async_context(self.client(access))
 
     @asynccontextmanager
-    async def connect(self, login: Login, node: str = "") -> AsyncIterator[JetStream]:
+    async def connect(self, login: RenewableLogin, node: str = "") -> AsyncIterator[JetStreamClient]:
         """Connect with a login, if possible to the server named ``node``.
 
         If the account's JWT later loses the key that signed the user, the client adds a key again, if that is allowed.
@@ -170,14 +170,14 @@ class AccountClients(AsyncExitStack):
         return None
 
     @asynccontextmanager
-    async def log_in(self, access: Access) -> AsyncIterator[Login]:
+    async def log_in(self, access: Access) -> AsyncIterator[RenewableLogin]:
         """Yield a login. A temporary key that it needed is removed at the end of the block, even after an interrupt."""
         # if a key may be added, a signal must leave the time to remove it
         cleanup_scope = needing_cleanup() if self._may_renew(access.account) else nullcontext()
         with cleanup_scope:
             try:
                 user = await self._credentials_for(access)
-                yield Login(access, user)
+                yield RenewableLogin(access, user)
             finally:
                 if public := self._added_keys.pop(access.account, ""):
                     await uninterrupted(self.remove_key(access.account, public))
@@ -218,7 +218,7 @@ class AccountClients(AsyncExitStack):
         access = replace(self._access, makes_keys=True) if has_lasting_key else self._access
         return account not in access.given and access.can_make_key(account, self.cluster)
 
-    async def _renew(self, login: Login) -> Credentials:
+    async def _renew(self, login: RenewableLogin) -> Credentials:
         """Replace the user of a login that the servers have rejected. Add a signing key again if needed."""
         logins, system = await self.open()
         login.user = await logins.log_in_again(system, login.access, self._server_count, lasts=self._keys.are_lasting)
@@ -240,12 +240,12 @@ class AccountClients(AsyncExitStack):
         if is_removed:
             KeyRecord(self._keys.journal).removed(account, public)
         else:
-            self._keys.tell(
+            self._keys.notify(
                 f"account {account} still has the temporary signing key {public}: {reason_if_kept}. "
                 "The next repair removes it"
             )
 
-    async def open(self) -> tuple[AccountLogins, JetStream]:
+    async def open(self) -> tuple[AccountLogins, JetStreamClient]:
         """Return the editor of account JWTs, and its client of the system account. Both are made at the first call.
 
         If the client's connection was lost, make a new client: a key must be removed even after a server has stopped.

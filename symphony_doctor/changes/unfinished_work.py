@@ -25,7 +25,7 @@ from symphony_doctor.changes.runner.record import RESUMABLE_SECONDS
 from symphony_doctor.errors import DoctorError
 from symphony_doctor.formats.position import NOT_JSON
 from symphony_doctor.model.cluster import Cluster
-from symphony_doctor.model.evidence import Missing, State
+from symphony_doctor.model.evidence import EvidenceState, Missing
 from symphony_doctor.model.keys import system_account
 from symphony_doctor.model.lookup import items_of
 
@@ -33,7 +33,7 @@ _PATTERN: Final = "unfinished-*.json"
 _MAX_BYTES: Final = 4 * 1024 * 1024
 
 
-class Work(Struct, frozen=True, kw_only=True):
+class PlannedWork(Struct, frozen=True, kw_only=True):
     """The planned work of a command. ``command`` is ``restart``, ``fix`` or ``join``, and ``at`` is in Unix seconds."""
 
     command: str
@@ -59,7 +59,7 @@ class Work(Struct, frozen=True, kw_only=True):
     steps: tuple[str, ...] = ()
     """the ids of its steps in the journal"""
 
-    def is_same_job(self, other: Work) -> bool:
+    def is_same_job(self, other: PlannedWork) -> bool:
         """Tell whether one of two calls continues the other."""
         return (self.command, self.identity, self.job) == (other.command, other.identity, other.job)
 
@@ -69,30 +69,30 @@ def identity_of(cluster: Cluster) -> str:
     return system_account(cluster) or cluster.name
 
 
-def may_concern(work: Work, cluster: Cluster) -> bool:
+def may_concern(work: PlannedWork, cluster: Cluster) -> bool:
     """Tell whether the work may belong to this cluster. If a timeout hides the cluster's identity, any work may."""
     if work.identity == identity_of(cluster):
         return True
     configs = (node.nats_config for node in cluster.nodes)
-    has_timed_out = any(isinstance(config, Missing) and config.state is State.TIMED_OUT for config in configs)
+    has_timed_out = any(isinstance(config, Missing) and config.state is EvidenceState.TIMED_OUT for config in configs)
     return has_timed_out and system_account(cluster) is None
 
 
-def abandoned_work(directory: Path) -> list[tuple[Path, Work]]:
+def abandoned_work(directory: Path) -> list[tuple[Path, PlannedWork]]:
     """Return the files of the commands that have ended before their work did, the newest first."""
     work_by_path = dict(_read_unlocked(directory))
     newest_first = sorted(work_by_path, key=lambda path: work_by_path[path].at, reverse=True)
     return [(path, work_by_path[path]) for path in newest_first]
 
 
-def current_work(cluster: Cluster, journal: Path) -> Iterator[Work]:
+def current_work(cluster: Cluster, journal: Path) -> Iterator[PlannedWork]:
     """Yield the work of interrupted commands that concerns this cluster and has not expired, the newest first."""
     for _, work in abandoned_work(journal):
         if may_concern(work, cluster) and not is_expired(work, cluster.observed_at):
             yield work
 
 
-def left_down(work: Work, cluster: Cluster) -> list[str]:
+def left_down(work: PlannedWork, cluster: Cluster) -> list[str]:
     """Return the nodes that an interrupted command was to stop or start, and that are down.
 
     Omit a node whose log shows a start since that command: it is down for another reason.
@@ -107,12 +107,12 @@ def left_down(work: Work, cluster: Cluster) -> list[str]:
     return names
 
 
-def is_expired(work: Work, now: float) -> bool:
+def is_expired(work: PlannedWork, now: float) -> bool:
     """Tell whether work is too old to be continued."""
     return abs(now - work.at) >= RESUMABLE_SECONDS
 
 
-def _read_unlocked(directory: Path) -> Iterator[tuple[Path, Work]]:
+def _read_unlocked(directory: Path) -> Iterator[tuple[Path, PlannedWork]]:
     """Yield the path and content of each work file that no running command has locked. Skip unreadable files."""
     try:
         paths = list(directory.glob(_PATTERN))
@@ -123,7 +123,7 @@ def _read_unlocked(directory: Path) -> Iterator[tuple[Path, Work]]:
             handle = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)
             with os.fdopen(handle, "rb") as file:
                 fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
-                work = msgspec.json.decode(file.read(_MAX_BYTES) or b"", type=Work)
+                work = msgspec.json.decode(file.read(_MAX_BYTES) or b"", type=PlannedWork)
         except (OSError, *NOT_JSON):
             continue
         yield path, work
@@ -162,7 +162,7 @@ class WorkFile:
         os.close(self._handle)
         self._handle = None
 
-    def write(self, work: Work) -> None:
+    def write(self, work: PlannedWork) -> None:
         """Store the planned work in the file, and hold its lock. Call this before the first change.
 
         If the file cannot be written, only warn: a full disk must not prevent a repair.
@@ -183,7 +183,7 @@ class WorkFile:
         """Leave the file for the next diagnosis, because the command ends before its work does."""
         self._is_kept = True
 
-    def take_over(self, remainder: Callable[[Work], Work | None]) -> None:
+    def take_over(self, remainder: Callable[[PlannedWork], PlannedWork | None]) -> None:
         """Update the files of the work that earlier commands have abandoned, and delete those that have expired.
 
         ``remainder`` returns the part of such work that is still to be done, or ``None`` to delete its file.
@@ -198,7 +198,7 @@ class WorkFile:
                     os.close(handle)  # without its lock, the work still counts as abandoned
 
 
-def _write_locked(path: Path, work: Work) -> int:
+def _write_locked(path: Path, work: PlannedWork) -> int:
     """Replace the file at ``path`` atomically with the JSON of ``work``, and return the descriptor that locks it.
 
     The new file is locked before it gets its name, so no reader takes the work for abandoned.

@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from symphony_doctor.cli.options import Option
-from symphony_doctor.cli.user_path import expanded
+from symphony_doctor.cli.user_path import expand_home
 from symphony_doctor.errors import InputError
 from symphony_doctor.formats.position import NOT_JSON
 from symphony_doctor.model.evidence import Missing
@@ -38,7 +38,7 @@ def read_report(path: Path) -> ReportV1:
 BASELINE = Option(
     "--baseline",
     # read while the options are parsed, so that an invalid file fails before the diagnosis
-    type=lambda text: read_report(Path(expanded(text))),
+    type=lambda text: read_report(Path(expand_home(text))),
     metavar="REPORT",
     help="Show only new and resolved findings since this JSON report.",
 )
@@ -48,6 +48,6 @@ def narrow(report: Report, baseline: ReportV1 | None) -> Report:
     """Return the report with only the changes since the baseline; the whole report without a baseline."""
     if baseline is None:
         return report
-    from symphony_doctor.reports.baseline import narrowed
+    from symphony_doctor.reports.baseline import narrow_to_baseline_changes
 
-    return narrowed(report, baseline)
+    return narrow_to_baseline_changes(report, baseline)

@@ -19,7 +19,7 @@ from typing import Any, Final
 import click
 
 from symphony_doctor import __version__
-from symphony_doctor.console.invocation import Invocation
+from symphony_doctor.console.invocation import CommandInvocation
 from symphony_doctor.secrets.redaction import Secrets
 
 _QUOTED: Final = re.compile(r"""(?<!\w)['"].*['"]""", re.DOTALL)
@@ -30,7 +30,7 @@ _CONFIGURATIONS: Final = ("symphony.config", "nats.config")
 _MAX_MESSAGE_CHARACTERS: Final = 2000
 
 
-def traceback_of(error: BaseException, invocation: Invocation) -> str:
+def traceback_of(error: BaseException, invocation: CommandInvocation) -> str:
     """Return the tracebacks of an error and of its causes, without secrets."""
     text = "".join(_traceback_paragraphs(error, invocation.registries, set()))
     # the empty registry masks by pattern, which also covers a crash before any secret was read
@@ -39,7 +39,7 @@ def traceback_of(error: BaseException, invocation: Invocation) -> str:
     return text
 
 
-def show_tracebacks(context: click.Context, invocation: Invocation) -> None:
+def show_tracebacks(context: click.Context, invocation: CommandInvocation) -> None:
     """Print the traceback of each check that crashes to standard error, until the command ends."""
     handler = logging.StreamHandler()
     handler.setFormatter(_Formatter(invocation))
@@ -55,7 +55,7 @@ def show_tracebacks(context: click.Context, invocation: Invocation) -> None:
 
 
 class _Formatter(logging.Formatter):
-    def __init__(self, invocation: Invocation) -> None:
+    def __init__(self, invocation: CommandInvocation) -> None:
         super().__init__("symphony-doctor: %(message)s")
         self._invocation = invocation
 
@@ -64,7 +64,7 @@ class _Formatter(logging.Formatter):
 
 
 def write_crash_log(
-    error: BaseException, invocation: Invocation, arguments: Sequence[str], directory: Path
+    error: BaseException, invocation: CommandInvocation, arguments: Sequence[str], directory: Path
 ) -> Path | None:
     """Write the traceback to a file of this user; return its path, or ``None`` if it cannot be written.
 

@@ -12,17 +12,17 @@ from typing import TYPE_CHECKING, Final, NoReturn
 from msgspec import Struct
 from msgspec.structs import replace
 
-from symphony_doctor.cli.login import LoginOptions, log_in
+from symphony_doctor.cli.login import LoginOptions, resolve_login
 from symphony_doctor.cli.privileges import ask_for_remote_sudo, command_with_sudo, needs_root
 from symphony_doctor.console.interrupts import run_interruptible
 from symphony_doctor.console.invocation import is_verbose
 from symphony_doctor.errors import UsageError
 from symphony_doctor.formats.printable import printable
-from symphony_doctor.model.evidence import Missing, Reason, State
+from symphony_doctor.model.evidence import EvidenceState, Missing, Reason
 from symphony_doctor.model.names import is_address
 from symphony_doctor.model.offers import launcher
 from symphony_doctor.model.words import join_names, plural
-from symphony_doctor.sources.discovery.search import DENIED, FoundNode, Search
+from symphony_doctor.sources.discovery.search import DENIED, FoundNode, NodeSearch
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.observation import Address
 from symphony_doctor.sources.remote.host import SshHost, is_user_name
@@ -87,7 +87,7 @@ def _add_new_nodes(nodes: list[NodeDirectory], results: Iterable[FoundNode], opt
     return added
 
 
-def _fail_without_nodes(option: str, search: Search, namespace: str) -> NoReturn:
+def _fail_without_nodes(option: str, search: NodeSearch, namespace: str) -> NoReturn:
     """Raise ``UsageError`` for an option whose search has found no node. Offer sudo if root could see more."""
     places = "".join(f"\n  {place}" for place in search.searched)
     if option == "--kubernetes":
@@ -120,7 +120,7 @@ def discover(login_options: LoginOptions, *, offline: bool, seconds: float) -> t
     if search is None:
         return ()
     # this connects to nothing: it only reads the credential options, to learn which servers they name
-    servers = log_in(login_options, os.environ, named=False).servers if login_options.is_any else ()
+    servers = resolve_login(login_options, os.environ, named=False).servers if login_options.is_any else ()
     if servers:
         from symphony_doctor.sources.discovery.peers import is_any_of
 
@@ -135,7 +135,7 @@ def discover(login_options: LoginOptions, *, offline: bool, seconds: float) -> t
     return tuple(results)
 
 
-def _first_successful_search(*, offline: bool) -> Search | None:
+def _first_successful_search(*, offline: bool) -> NodeSearch | None:
     """Return the first default search that finds a node. If none does, print the places that denied access."""
     searched_places: list[str] = []
     for search in _default_searches(offline=offline):
@@ -282,7 +282,7 @@ def _failures_by_place(
     return failures
 
 
-def located(given_nodes: tuple[NodeDirectory, ...], *, seconds: float) -> tuple[NodeDirectory, ...]:
+def with_hosts_resolved(given_nodes: tuple[NodeDirectory, ...], *, seconds: float) -> tuple[NodeDirectory, ...]:
     """Return the given nodes, with each host that is named without a directory replaced by the node on it.
 
     Raises ``UsageError`` if such a host cannot be read, or has no node or several.
@@ -323,16 +323,16 @@ def _longer_timeout(failures: Mapping[str, Missing], slow_reads: SlowReads, usua
     """Return the timeout for another search; 0 if no place has timed out, or none gets more time."""
     longest = 0.0
     for place, failure in failures.items():
-        if failure.state is State.TIMED_OUT and slow_reads.extend(place, usual, failure):
+        if failure.state is EvidenceState.TIMED_OUT and slow_reads.extend(place, usual, failure):
             longest = max(longest, slow_reads.seconds(place, usual))
     return longest
 
 
-def _default_searches(*, offline: bool) -> Iterator[Search]:
+def _default_searches(*, offline: bool) -> Iterator[NodeSearch]:
     """Yield the searches lazily, so that the caller can stop at the first one that finds a node."""
     from symphony_doctor.formats.services.compose_file import NAMES
 
-    here = Search(ROOT)
+    here = NodeSearch(ROOT)
     here.take(Path.cwd(), "the current directory")
     yield here
     yield from (search for _, search in _searches(local=True, docker=None, offline=offline))
@@ -351,7 +351,7 @@ def _node_text(node: NodeDirectory) -> str:
 
 def _searches(
     *, local: bool, docker: str | None, kubernetes: str | None = None, offline: bool
-) -> list[tuple[str, Search]]:
+) -> list[tuple[str, NodeSearch]]:
     """Run the searches for nodes that the options ask for, and return each with the name of its option.
 
     ``docker`` and ``kubernetes`` are ``None`` without the option, and empty for the default project or namespace.
@@ -376,7 +376,7 @@ def _searches(
     return searches
 
 
-def labelled_in(nodes: tuple[NodeDirectory, ...]) -> tuple[Path, ...]:
+def traefik_label_files(nodes: tuple[NodeDirectory, ...]) -> tuple[Path, ...]:
     """Return the Compose files with labels of Traefik for these nodes."""
     files = [node.container.labelled_in for node in nodes if node.container is not None]
     return tuple(dict.fromkeys(file for file in files if file is not None))

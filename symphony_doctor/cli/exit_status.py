@@ -8,12 +8,12 @@ from typing import TYPE_CHECKING
 
 from symphony_doctor.model.command import doctor_line
 from symphony_doctor.model.finding import Severity
-from symphony_doctor.model.report import Report, Status
+from symphony_doctor.model.report import CheckStatus, Report
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from symphony_doctor.console.invocation import Invocation
+    from symphony_doctor.console.invocation import CommandInvocation
 
 
 UNPROVEN = 3
@@ -58,7 +58,7 @@ def redact_message(message: str) -> str:
     )
 
 
-def report_crash(error: Exception, status: int, arguments: Sequence[str], invocation: Invocation) -> int:
+def report_crash(error: Exception, status: int, arguments: Sequence[str], invocation: CommandInvocation) -> int:
     """Report an error in the doctor's own code, with the path of the crash log, and return the status."""
     import os
 
@@ -97,7 +97,7 @@ def exit_status(
         return status_of(report).value
     if report.is_interrupted:
         return INTERRUPTED
-    if report.results_of(Status.CRASHED) or report.problems:
+    if report.results_of(CheckStatus.CRASHED) or report.problems:
         return 4
     if has_failed_repair or any(finding.severity >= threshold for finding in report.findings):
         return 1

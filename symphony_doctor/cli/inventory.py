@@ -15,7 +15,7 @@ from symphony_doctor.cli.login import LoginOptions
 from symphony_doctor.cli.paths import balancer_file, new_node, node_at
 from symphony_doctor.errors import InputError, UsageError
 from symphony_doctor.formats.printable import printable
-from symphony_doctor.model.client_path import Endpoint
+from symphony_doctor.model.client_path import ClientEndpoint
 from symphony_doctor.model.evidence import Missing
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.judging import Judging, Mute, Threshold
@@ -29,7 +29,7 @@ from symphony_doctor.sources.remote.host import SCHEME, SshHost, is_remote
 from symphony_doctor.terminal.prose import print_notice
 
 if TYPE_CHECKING:
-    from symphony_doctor.formats.inventory import Choice, NodeTable, TomlPath
+    from symphony_doctor.formats.inventory import NodeTable, SelectedProfile, TomlPath
 
 
 def no_cluster_error(loaded_inventory: LoadedInventory | None) -> str:
@@ -139,7 +139,7 @@ class LoadedInventory(Struct, frozen=True):
     """The path of an inventory, and its content with the selected profile applied."""
 
     path: Path
-    choice: Choice
+    choice: SelectedProfile
 
     def place_of(self, path: TomlPath) -> str:
         """Return the file name and the key path for a message, safe to print on a terminal."""
@@ -239,7 +239,7 @@ class InventoryTargets(Struct, frozen=True):
     uis: tuple[Address, ...] = ()
     load_balancers: tuple[Path, ...] = ()
     logs: tuple[LogFile, ...] = ()
-    urls: tuple[Endpoint, ...] = ()
+    urls: tuple[ClientEndpoint, ...] = ()
     backups: Path | None = None
 
 

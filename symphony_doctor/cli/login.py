@@ -46,7 +46,7 @@ class LoginOptions(Struct, frozen=True):
         return bool(self.servers or self.creds or self.nkey is not None or self.context is not None)
 
 
-class Login(Struct, frozen=True):
+class ResolvedLogin(Struct, frozen=True):
     """Validated servers, credentials and TLS files. The credentials are tried in order for the system account.
 
     ``notices`` are lines for standard error.
@@ -58,7 +58,7 @@ class Login(Struct, frozen=True):
     notices: tuple[str, ...]
 
 
-def log_in(options: LoginOptions, environment: Mapping[str, str], *, named: bool) -> Login:
+def resolve_login(options: LoginOptions, environment: Mapping[str, str], *, named: bool) -> ResolvedLogin:
     """Validate the options for servers and credentials, and fill their gaps from a context or the environment.
 
     Nothing is connected. ``named`` is true if nodes or bundles are known. Then the environment supplies no servers,
@@ -69,16 +69,16 @@ def log_in(options: LoginOptions, environment: Mapping[str, str], *, named: bool
     if options.servers and not servers:
         raise UsageError("--server is empty; check for an unset shell variable")
     tls = _tls_of(options)
-    given = Login(servers, _credentials_of(options), tls, ())
+    given = ResolvedLogin(servers, _credentials_of(options), tls, ())
     if options.context is not None:
         login = _with_named_context(given, options.context, environment, options.place("context"))
     else:
         login = _with_defaults(given, environment, has_nodes=named)
     credentials = tuple(replace(user, tls=login.tls) for user in login.credentials)
-    return Login(login.servers, credentials, login.tls, (*login.notices, *exposure_warnings(credentials)))
+    return ResolvedLogin(login.servers, credentials, login.tls, (*login.notices, *exposure_warnings(credentials)))
 
 
-def _with_named_context(given: Login, name: str, environment: Mapping[str, str], place: str) -> Login:
+def _with_named_context(given: ResolvedLogin, name: str, environment: Mapping[str, str], place: str) -> ResolvedLogin:
     """Complete a login from the context that --context names, a saved connection of the `nats` command.
 
     The context supplies the credentials. Servers and TLS files in the options win over those of the context.
@@ -87,10 +87,10 @@ def _with_named_context(given: Login, name: str, environment: Mapping[str, str],
     context = nats_context(name, environment, place)
     servers = given.servers or _addresses(context.servers, f"--context {name}")
     credentials = (context.credentials,) if context.credentials else ()
-    return Login(servers, credentials, given.tls.over(context.tls), ())
+    return ResolvedLogin(servers, credentials, given.tls.over(context.tls), ())
 
 
-def _with_defaults(given: Login, environment: Mapping[str, str], *, has_nodes: bool) -> Login:
+def _with_defaults(given: ResolvedLogin, environment: Mapping[str, str], *, has_nodes: bool) -> ResolvedLogin:
     """Fill what a login lacks from the NATS_* variables or the default context of the `nats` command, with notices.
 
     If nodes are known, the default servers are not used, because they may belong to another cluster.
@@ -99,7 +99,7 @@ def _with_defaults(given: Login, environment: Mapping[str, str], *, has_nodes: b
     credentials = given.credentials
     notices: list[str] = []
     context_name = _implicit_context(environment, has_nodes=has_nodes, has_servers=bool(servers))
-    defaults = read_nats_environment(environment, context_name, who_is_given=bool(credentials))
+    defaults = read_nats_environment(environment, context_name, has_given_credentials=bool(credentials))
     context = defaults.context
     if not servers and not has_nodes and context.servers:
         servers = _addresses(context.servers, defaults.servers_from)
@@ -109,7 +109,7 @@ def _with_defaults(given: Login, environment: Mapping[str, str], *, has_nodes: b
     if has_cluster and not credentials and context.credentials is not None:
         credentials = (context.credentials,)
         notices.append(f"using the credentials of {defaults.credentials_from}: {context.credentials.label}")
-    return Login(servers, credentials, given.tls.over(context.tls), tuple(notices))
+    return ResolvedLogin(servers, credentials, given.tls.over(context.tls), tuple(notices))
 
 
 def _tls_of(options: LoginOptions) -> Tls:

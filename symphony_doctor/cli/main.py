@@ -19,8 +19,8 @@ from symphony_doctor.cli.exit_status import INTERRUPTED, TERMINATIONS, redact_me
 from symphony_doctor.cli.short_help import add_short_help
 from symphony_doctor.cli.suggestions import SuggestingGroup, with_suggestion
 from symphony_doctor.cli.time_options import join_pasted_times
-from symphony_doctor.console.invocation import Invocation
-from symphony_doctor.errors import DEFERRED, Deferred, DoctorError, NotDoneError
+from symphony_doctor.console.invocation import CommandInvocation
+from symphony_doctor.errors import DEFERRED, DeferredMessages, DoctorError, NotDoneError
 from symphony_doctor.model.command import shell_line, with_own_program
 from symphony_doctor.model.offers import PROGRAM
 
@@ -212,11 +212,11 @@ def cli(context: click.Context, *, debug: bool) -> None:
     from symphony_doctor.cli.on_node import forwarding_or_advice
 
     # for the whole command: reach ports through SSH, and if that is refused, print the command to run on a node
-    context.with_resource(forwarding_or_advice(context.ensure_object(Invocation).arguments))
+    context.with_resource(forwarding_or_advice(context.ensure_object(CommandInvocation).arguments))
     if debug:
         from symphony_doctor.cli.crash import show_tracebacks
 
-        invocation = context.ensure_object(Invocation)
+        invocation = context.ensure_object(CommandInvocation)
         invocation.debug = True
         show_tracebacks(context, invocation)
 
@@ -231,7 +231,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
 
 def run(arguments: Sequence[str] | None = None) -> int:
     """Run the command line, print the warnings and errors that it has deferred, and return the exit status."""
-    deferred = Deferred()
+    deferred = DeferredMessages()
     DEFERRED.set(deferred)
     status = _run(join_pasted_times(arguments if arguments is not None else sys.argv[1:]))
     for warning in dict.fromkeys(deferred.warnings):
@@ -248,7 +248,7 @@ def _run(arguments: Sequence[str]) -> int:
         from symphony_doctor.cli import completion
 
         completion.register()
-    invocation = Invocation(tuple(arguments))
+    invocation = CommandInvocation(tuple(arguments))
     try:
         result = cli.main(arguments, standalone_mode=False, obj=invocation)
         status = result if isinstance(result, int) else 0
@@ -286,7 +286,7 @@ def _report_click_error(error: click.ClickException, arguments: Sequence[str]) -
     return report_failure("", error.exit_code, arguments, reason=error.format_message())
 
 
-def _report_unforeseen(error: Exception, arguments: Sequence[str], invocation: Invocation) -> int:
+def _report_unforeseen(error: Exception, arguments: Sequence[str], invocation: CommandInvocation) -> int:
     """Report a crash. A full disk without a file name is reported as a failed write to standard output instead."""
     if isinstance(error, OSError) and error.errno in {errno.ENOSPC, errno.EDQUOT} and error.filename is None:
         from symphony_doctor.console.output import discard_output, os_error_message

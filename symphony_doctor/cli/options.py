@@ -17,7 +17,7 @@ _SIZE = lazy_pattern(r"(\d{1,12})\s*([kmg]?)(?:i?b)?")
 _BYTES = {"": 1, "k": 1024, "m": 1024**2, "g": 1024**3}
 
 
-def codes(options: tuple[str, ...]) -> list[str]:
+def split_codes(options: tuple[str, ...]) -> list[str]:
     """Split the values of ``--select`` and ``--ignore`` at their commas."""
     parts = map(str.strip, ",".join(options).split(","))
     all_codes = [code for code in parts if code]
@@ -26,7 +26,7 @@ def codes(options: tuple[str, ...]) -> list[str]:
     return all_codes
 
 
-def size(option: str, text: str) -> int:
+def parse_size(option: str, text: str) -> int:
     """Parse a size such as ``20M`` into bytes, with units of 1024. Raises ``UsageError``."""
     match = _SIZE.fullmatch(text.strip().lower())
     if match is None or not int(match[1]):

@@ -6,10 +6,10 @@ import os
 from pathlib import Path
 from typing import Final
 
-from symphony_doctor.cli.user_path import expanded
+from symphony_doctor.cli.user_path import expand_home
 from symphony_doctor.errors import UsageError
 from symphony_doctor.formats.printable import printable
-from symphony_doctor.model.evidence import Missing, State
+from symphony_doctor.model.evidence import EvidenceState, Missing
 from symphony_doctor.sources.files import packed
 from symphony_doctor.sources.files.file_system import LOCAL
 from symphony_doctor.sources.files.reading import directory_at
@@ -38,10 +38,10 @@ def balancer_file(path: Path, option: str = "--load-balancer") -> Path:
 def log_file(text: str) -> LogFile:
     """Read one ``--log [NAME=]FILE``."""
     name, file = _split_name(text)
-    path = Path(expanded(file))
+    path = Path(expand_home(file))
     status = directory_at(path)
     # a denied permission does not stop the diagnosis: the report names the file
-    is_denied = isinstance(status, Missing) and status.state is State.DENIED
+    is_denied = isinstance(status, Missing) and status.state is EvidenceState.DENIED
     if not os.path.isfile(path) and not is_denied:  # noqa: PTH113 - it does not raise
         fault = "does not exist" if not os.path.exists(path) else "is not a file"  # noqa: PTH110 - it does not raise
         raise UsageError(
@@ -62,12 +62,12 @@ def is_local_node(text: str) -> bool:
     return not is_remote(text) and not is_remote(_split_name(text)[1])
 
 
-def in_full(text: str) -> str:
+def with_absolute_path(text: str) -> str:
     """Return ``[NAME=]PATH`` with a path that works from any directory."""
     name, path = (None, text) if is_remote(text) else _split_name(text)
     if is_remote(path) or is_container(path):
         return text
-    full = Path(expanded(path)).absolute()
+    full = Path(expand_home(path)).absolute()
     return str(full) if name is None else f"{name}={full}"
 
 
@@ -90,7 +90,7 @@ def node_at(name: str | None, directory: str, *, sudo: bool, option: str = "--no
             return NodeDirectory(path, name, host=host)
     except (ContainerUrlError, SshUrlError) as error:
         raise UsageError(f"{option}: {error}") from None
-    path = Path(expanded(directory))
+    path = Path(expand_home(directory))
     _require_directory(path, directory, option)
     if not _is_node(path):
         path = _intended_directory(path, directory, option)
@@ -108,7 +108,7 @@ def _require_directory(path: Path, written: str, option: str) -> None:
             "For a bundle from `bundle collect`, use --bundle"
         )
     status = directory_at(path)
-    if isinstance(status, Missing) and status.state is not State.DENIED:
+    if isinstance(status, Missing) and status.state is not EvidenceState.DENIED:
         _, _, without_user = written.rpartition("@")
         looks_like_host = is_host_name(without_user) and ":" not in written
         hint = f". For a host, use ssh://{written}" if looks_like_host else ""
@@ -128,9 +128,9 @@ def _intended_directory(path: Path, written: str, option: str) -> Path:
         )
     if not has_data(path, LOCAL):
         return path
-    from symphony_doctor.sources.discovery.local import configuration_of
+    from symphony_doctor.sources.discovery.local import node_directory_with_data
 
-    configuration_directory = configuration_of(path)
+    configuration_directory = node_directory_with_data(path)
     if configuration_directory is None:
         return path
     print_notice(printable(f"{option}: {written} has the data of the node in {configuration_directory}"))
@@ -169,7 +169,7 @@ def new_node(text: str, *, sudo: bool) -> NodeDirectory:
         raise UsageError(f"{text}: cannot join a node in a container. Use the directory of its volume")
     if is_remote(directory):
         return node_at(name, directory, sudo=sudo, option=text)
-    return NodeDirectory(Path(expanded(directory)).absolute(), name)
+    return NodeDirectory(Path(expand_home(directory)).absolute(), name)
 
 
 def node_directories(

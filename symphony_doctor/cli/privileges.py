@@ -12,11 +12,11 @@ import click
 from symphony_doctor.cli.exit_status import redact_message
 from symphony_doctor.cli.paths import is_local_node, new_node
 from symphony_doctor.console.interrupts import run_interruptible
-from symphony_doctor.console.invocation import Invocation
+from symphony_doctor.console.invocation import CommandInvocation
 from symphony_doctor.model.command import shell_line
-from symphony_doctor.model.evidence import State
+from symphony_doctor.model.evidence import EvidenceState
 from symphony_doctor.model.offers import PROGRAM
-from symphony_doctor.sources.discovery.search import DENIED, Search
+from symphony_doctor.sources.discovery.search import DENIED, NodeSearch
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.remote.host import SshHost
 
@@ -32,7 +32,7 @@ def use_local_sudo(named: Iterable[str] = ()) -> None:
         return
     from symphony_doctor.console.elevation import become_root
 
-    become_root(click.get_current_context().ensure_object(Invocation).arguments)
+    become_root(click.get_current_context().ensure_object(CommandInvocation).arguments)
 
 
 def _repairs_without_root(named: Iterable[str]) -> bool:
@@ -57,7 +57,7 @@ def command_with(option: str) -> str:
     Such an error can contain a secret, which would not be recognised after the quoting for the shell.
     """
     context = click.get_current_context(silent=True)
-    typed = list(context.ensure_object(Invocation).arguments) if context is not None else []
+    typed = list(context.ensure_object(CommandInvocation).arguments) if context is not None else []
     has_pasted_error = typed[:1] == ["why"] and not all(map(_PLAIN_ARGUMENT.fullmatch, typed))
     if not typed or option in typed or has_pasted_error:
         return ""
@@ -77,7 +77,7 @@ def has_node_here() -> bool:
     return bool(search.found) or any(map(needs_root, search.searched))
 
 
-def _search_here() -> Search:
+def _search_here() -> NodeSearch:
     from symphony_doctor.sources.discovery.local import find_local
 
     home = os.environ.get("HOME")
@@ -86,7 +86,7 @@ def _search_here() -> Search:
 
 def ask_for_remote_sudo(nodes: Iterable[NodeDirectory], seconds: float) -> bool:
     """Ask for the password if the sudo of some nodes needs it. Return true if more of them can be read now."""
-    answering = [node for node in nodes if node.failure is None or node.failure.state is not State.TIMED_OUT]
+    answering = [node for node in nodes if node.failure is None or node.failure.state is not EvidenceState.TIMED_OUT]
     hosts = [node.host for node in answering if isinstance(node.host, SshHost) and node.host.sudo]
     if not hosts:
         return False

@@ -14,7 +14,7 @@ from symphony_doctor.cli.completion import complete_nodes
 from symphony_doctor.cli.login import exposure_warnings
 from symphony_doctor.cli.options import Option, OptionSet
 from symphony_doctor.cli.user_path import UserPath
-from symphony_doctor.console.invocation import Invocation, carry
+from symphony_doctor.console.invocation import CommandInvocation, carry
 from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.sources.nats.credentials import creds_file
 from symphony_doctor.terminal.prose import print_notice
@@ -94,7 +94,7 @@ def _read_repair_options(
     if fields.get("lasting_keys"):
         fields["temporary_keys"] = True  # --lasting-keys implies --temporary-keys
     # the command line as the user has typed it
-    fields["typed"] = click.get_current_context().ensure_object(Invocation).arguments
+    fields["typed"] = click.get_current_context().ensure_object(CommandInvocation).arguments
     options = RepairOptions(
         confirmed=frozenset(yes_destructive), credentials=credentials, services=by_name(services), **fields
     )

@@ -16,8 +16,8 @@ from symphony_doctor.cli.discovery import (
     UnaskedPeers,
     add_discovered,
     discover,
-    labelled_in,
     print_found,
+    traefik_label_files,
     try_peers,
     with_peers,
 )
@@ -31,10 +31,10 @@ from symphony_doctor.cli.inventory import (
     print_notices,
     read_targets,
 )
-from symphony_doctor.cli.login import LoginOptions, log_in
-from symphony_doctor.cli.paths import balancer_file, in_full, log_file, node_directories
+from symphony_doctor.cli.login import LoginOptions, resolve_login
+from symphony_doctor.cli.paths import balancer_file, log_file, node_directories, with_absolute_path
 from symphony_doctor.cli.privileges import ask_for_remote_sudo, command_with, command_with_sudo, has_node_here
-from symphony_doctor.cli.user_path import expanded
+from symphony_doctor.cli.user_path import expand_home
 from symphony_doctor.console.invocation import carry
 from symphony_doctor.errors import NoClusterError, UsageError
 from symphony_doctor.formats.printable import printable
@@ -46,7 +46,7 @@ from symphony_doctor.sources.request import Request
 from symphony_doctor.sources.slow_reads import SlowReads
 
 
-class Target(Struct, frozen=True):
+class ClusterOptions(Struct, frozen=True):
     """The options that select a cluster, as they were written. An option that a command lacks has its default."""
 
     login: LoginOptions
@@ -85,7 +85,7 @@ class _NamedCluster(NamedTuple):
     from_inventory: InventoryTargets
 
 
-def request_of(target: Target, *, is_for_change: bool = False, tries_ssh: bool = False) -> Request:
+def request_of(target: ClusterOptions, *, is_for_change: bool = False, tries_ssh: bool = False) -> Request:
     """Build the request for evidence from the options, the inventory and the nodes that are discovered.
 
     With ``tries_ssh``, nodes that were found on this machine bring the peers that SSH can read without a question.
@@ -107,7 +107,7 @@ def request_of(target: Target, *, is_for_change: bool = False, tries_ssh: bool =
 
     # find the servers and the credentials
     has_nodes = bool(directories or target.bundles or from_inventory.servers)
-    login = log_in(login_options, {} if offline else os.environ, named=has_nodes)
+    login = resolve_login(login_options, {} if offline else os.environ, named=has_nodes)
     servers = () if offline else (*from_inventory.servers, *login.servers)
     if not (directories or servers or target.bundles or public_urls or from_inventory.urls):
         raise NoClusterError(_no_cluster_message(inventory))
@@ -136,7 +136,7 @@ def request_of(target: Target, *, is_for_change: bool = False, tries_ssh: bool =
         seconds=target.seconds,
         extends_timeout=target.timeout is None,
         environment=dict(os.environ),
-        load_balancers=load_balancers or from_inventory.load_balancers or labelled_in(directories),
+        load_balancers=load_balancers or from_inventory.load_balancers or traefik_label_files(directories),
         logs=tuple(map(log_file, target.logs)) or from_inventory.logs,
         tls=login.tls,
         bundles=tuple(dict.fromkeys(target.bundles)),
@@ -159,7 +159,7 @@ def request_of(target: Target, *, is_for_change: bool = False, tries_ssh: bool =
     )
 
 
-def _stays_offline(target: Target) -> bool:
+def _stays_offline(target: ClusterOptions) -> bool:
     """Tell whether a run must not connect to any server.
 
     Besides --offline, that holds for bundles, whose addresses belong to another network, unless the user also gives
@@ -168,7 +168,7 @@ def _stays_offline(target: Target) -> bool:
     return target.offline or bool(target.bundles and not target.login.is_any)
 
 
-def _check_offline(target: Target) -> None:
+def _check_offline(target: ClusterOptions) -> None:
     """Raise ``UsageError`` if ``--offline`` is combined with an option that needs the network."""
     if target.offline and target.login.is_any:
         raise UsageError("--offline cannot be used with --server, --creds, --nkey or --context")
@@ -176,27 +176,27 @@ def _check_offline(target: Target) -> None:
         raise UsageError("--offline cannot be used with --url")
 
 
-def _check_debug_pods(target: Target, directories: tuple[NodeDirectory, ...]) -> None:
+def _check_debug_pods(target: ClusterOptions, directories: tuple[NodeDirectory, ...]) -> None:
     """Raise ``UsageError`` for ``--debug-pods`` without a node in a pod."""
     if target.debug_pods is not None and not any(node.place.startswith(KUBERNETES) for node in directories):
         raise UsageError("--debug-pods is only for pods. Use --kubernetes or --node k8s://NAMESPACE/POD/DIR")
 
 
-def _has_search_option(target: Target) -> bool:
+def _has_search_option(target: ClusterOptions) -> bool:
     return target.local or target.docker is not None or target.kubernetes is not None
 
 
-def _selects_cluster(target: Target) -> bool:
+def _selects_cluster(target: ClusterOptions) -> bool:
     """Tell whether the command line itself selects the cluster: by nodes, a search, servers or bundles."""
     return bool(target.nodes or _has_search_option(target) or target.login.servers or target.bundles)
 
 
-def _docker_project(target: Target) -> str | None:
+def _docker_project(target: ClusterOptions) -> str | None:
     """Return the value of ``--docker``, with ``~`` expanded."""
-    return target.docker and expanded(target.docker)
+    return target.docker and expand_home(target.docker)
 
 
-def _named_cluster(target: Target, inventory: LoadedInventory | None, *, offline: bool) -> _NamedCluster:
+def _named_cluster(target: ClusterOptions, inventory: LoadedInventory | None, *, offline: bool) -> _NamedCluster:
     """Return the nodes and the login of the command line, or else those of the inventory.
 
     If the command line selects the cluster, the inventory supplies only thresholds, mutes and extensions.
@@ -211,7 +211,7 @@ def _named_cluster(target: Target, inventory: LoadedInventory | None, *, offline
 
 
 def _with_searched_nodes(
-    target: Target, directories: tuple[NodeDirectory, ...], *, offline: bool
+    target: ClusterOptions, directories: tuple[NodeDirectory, ...], *, offline: bool
 ) -> tuple[NodeDirectory, ...]:
     """Return the named nodes with the addresses of their containers, and the nodes that the options search for.
 
@@ -228,13 +228,13 @@ def _with_searched_nodes(
     )
 
 
-def _effective_options(target: Target, ssh_user: str | None, *, offline: bool) -> dict[str, Any]:
+def _effective_options(target: ClusterOptions, ssh_user: str | None, *, offline: bool) -> dict[str, Any]:
     """Return the values of the options that lead to the cluster, with those that other options imply."""
     ssh = target.ssh if ssh_user is None else ssh_user
     return _option_values(target) | {"docker": _docker_project(target), "offline": offline, "ssh": ssh}
 
 
-def _follow_up_arguments(target: Target, options: dict[str, Any]) -> tuple[str, ...] | None:
+def _follow_up_arguments(target: ClusterOptions, options: dict[str, Any]) -> tuple[str, ...] | None:
     """Return the options for a later command on the same cluster, which work from any directory.
 
     Return ``None`` for bundles, and for servers, whose addresses can contain passwords.
@@ -245,8 +245,8 @@ def _follow_up_arguments(target: Target, options: dict[str, Any]) -> tuple[str, 
 
 
 def _discover_cluster(
-    target: Target, login_options: LoginOptions, *, tries_ssh: bool
-) -> tuple[Target, tuple[NodeDirectory, ...], tuple[str, ...]]:
+    target: ClusterOptions, login_options: LoginOptions, *, tries_ssh: bool
+) -> tuple[ClusterOptions, tuple[NodeDirectory, ...], tuple[str, ...]]:
     """Find the nodes of a command that names none: on this machine and, with ``tries_ssh``, on the hosts of its peers.
 
     Return three values: the target, which gains ``--ssh`` if peers are read; the nodes; and the hosts on which SSH has
@@ -293,20 +293,20 @@ def _has_kubectl() -> bool:
     return has_configuration and shutil.which("kubectl") is not None
 
 
-def _ssh_user(target: Target, named: tuple[NodeDirectory, ...]) -> str | None:
+def _ssh_user(target: ClusterOptions, named: tuple[NodeDirectory, ...]) -> str | None:
     """Return the value of ``--ssh``. A host without a directory implies the option: it stands for its cluster."""
     if target.ssh is None and any(node.is_only_host for node in named):
         return ""
     return target.ssh
 
 
-def cluster_options(target: Target) -> tuple[str, ...]:
+def cluster_options(target: ClusterOptions) -> tuple[str, ...]:
     """Return the options that lead every other command to the same cluster, without the logins in URLs."""
     servers = tuple(re.sub(r"[^,/]*@", "", urls) for urls in target.login.servers)
     return _as_arguments(_option_values(target) | {"server": servers, "offline": False, "url": (), "debug-pods": None})
 
 
-def _option_values(target: Target) -> dict[str, Any]:
+def _option_values(target: ClusterOptions) -> dict[str, Any]:
     login = target.login
     return {
         "node": target.nodes, "local": target.local, "docker": target.docker, "kubernetes": target.kubernetes,
@@ -322,8 +322,8 @@ def _follow_up_overrides(options: Mapping[str, Any], logs: tuple[str, ...]) -> d
     paths = {name: value.absolute() for name, value in options.items() if isinstance(value, Path)}
     return paths | {
         "creds": tuple(path.absolute() for path in options["creds"]),
-        "node": tuple(map(in_full, options["node"])),
-        "log": tuple(map(in_full, logs)),
+        "node": tuple(map(with_absolute_path, options["node"])),
+        "log": tuple(map(with_absolute_path, logs)),
         "offline": False,
     }
 

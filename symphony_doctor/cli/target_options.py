@@ -13,7 +13,7 @@ from symphony_doctor.cli.login import LoginOptions
 from symphony_doctor.cli.options import Option, OptionSet
 from symphony_doctor.cli.paths import is_local_node
 from symphony_doctor.cli.privileges import has_node_here, use_local_sudo
-from symphony_doctor.cli.request import Target, cluster_options
+from symphony_doctor.cli.request import ClusterOptions, cluster_options
 from symphony_doctor.cli.time_options import DURATION
 from symphony_doctor.cli.user_path import UserPath
 from symphony_doctor.console.invocation import carry
@@ -59,9 +59,9 @@ INVENTORY: Final = (
 )
 
 
-def _read_target(**options: Any) -> Target:  # noqa: ANN401 - the fields of the target
+def _read_target(**options: Any) -> ClusterOptions:  # noqa: ANN401 - the fields of the target
     """Return the target of a command, which continues under sudo if ``--sudo`` includes a node of this machine."""
-    target = Target(**options)
+    target = ClusterOptions(**options)
     # a command without --node has its nodes as arguments
     if target.sudo and "nodes" in options and _has_local_node(target):
         use_local_sudo(target.nodes)
@@ -69,7 +69,7 @@ def _read_target(**options: Any) -> Target:  # noqa: ANN401 - the fields of the 
     return target
 
 
-def _has_local_node(target: Target) -> bool:
+def _has_local_node(target: ClusterOptions) -> bool:
     """Tell whether a command will read a node on this machine, so that ``--sudo`` must make the doctor root.
 
     The options decide first, and then the inventory. If neither names a node, this machine is searched for one.
@@ -82,7 +82,7 @@ def _has_local_node(target: Target) -> bool:
     return _has_local_node_by_inventory(target)
 
 
-def _has_local_node_by_inventory(target: Target) -> bool:
+def _has_local_node_by_inventory(target: ClusterOptions) -> bool:
     """Tell whether the inventory names a node on this machine. If it names no nodes, search this machine for one."""
     is_inventory_unreadable = target.inventory is not None and not os.access(target.inventory, os.R_OK)
     # the doctor is not root yet, so it may be unable to read the inventory and learn its nodes

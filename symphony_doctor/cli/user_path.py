@@ -8,10 +8,10 @@ from typing import Any
 
 import click
 
-from symphony_doctor.console.invocation import Invocation
+from symphony_doctor.console.invocation import CommandInvocation
 
 
-def expanded(text: str) -> str:
+def expand_home(text: str) -> str:
     """Return a path with the home directory in the place of ``~`` or ``~USER``, unless it exists as it is written."""
     return text if not text.startswith("~") or os.path.lexists(text) else os.path.expanduser(text)  # noqa: PTH111 - it does not raise
 
@@ -24,7 +24,7 @@ class UserPath(click.Path):
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:  # noqa: ANN401
         """Expand ``~``, then check the path."""
-        path = expanded(value) if isinstance(value, str) else value
+        path = expand_home(value) if isinstance(value, str) else value
         # the doctor may still become root, and then checks the path again
         if _has_sudo_option(ctx) and _is_closed(path):
             return Path(path)
@@ -32,7 +32,7 @@ class UserPath(click.Path):
 
 
 def _has_sudo_option(context: click.Context | None) -> bool:
-    invocation = context.find_object(Invocation) if context is not None else None
+    invocation = context.find_object(CommandInvocation) if context is not None else None
     return invocation is not None and "--sudo" in invocation.arguments
 
 

@@ -15,7 +15,7 @@ from symphony_doctor.cli.inventory import load_inventory
 from symphony_doctor.cli.option_groups import GroupedCommand
 from symphony_doctor.cli.options import JSON, Option, OptionSet
 from symphony_doctor.cli.repair_options import DRY_RUN, SAVE_ACCESS, SERVICE, YES, change_options
-from symphony_doctor.cli.request import Target, request_of
+from symphony_doctor.cli.request import ClusterOptions, request_of
 from symphony_doctor.cli.suggestions import SuggestingGroup
 from symphony_doctor.cli.target_options import DEBUG_PODS, RUNNING_CLUSTER
 from symphony_doctor.cli.user_path import UserPath
@@ -90,7 +90,7 @@ def save(
     keep: dict[str, float],
     exclude: tuple[str, ...],
     is_json: bool,
-    target: Target,
+    target: ClusterOptions,
     options: RepairOptions,
 ) -> int:
     """Back up all streams, consumers, accounts and configuration files of a running cluster.
@@ -103,14 +103,14 @@ def save(
       symphony-doctor backup save /var/backups/symphony --ssh --temporary-keys --passphrase-file /root/backup-passphrase
       symphony-doctor backup save /var/backups/symphony --dry-run
     """  # noqa: D301 - \b keeps click from joining lines
-    from symphony_doctor.backup.retention.policy import Retention
+    from symphony_doctor.backup.retention.policy import BackupRetention
     from symphony_doctor.workflows.backup import save as backup_save
     from symphony_doctor.workflows.sessions import open_session
 
     encryption = encryption_of(recipients, passphrase_file)
     request = request_of(target, is_for_change=True)
     directory = directory or _require_directory(request.backups)
-    retention = Retention(**keep) if keep else None
+    retention = BackupRetention(**keep) if keep else None
     save_request = backup_save.SaveRequest(directory.absolute(), encryption, retention, exclude)
     session = open_session(request, options, is_json=is_json, needs_terminal=True)
     document = run_interruptible(backup_save.save(save_request, session))

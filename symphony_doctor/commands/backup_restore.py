@@ -24,7 +24,7 @@ from symphony_doctor.cli.repair_options import (
     YES_DESTRUCTIVE,
     change_options,
 )
-from symphony_doctor.cli.request import Target, request_of
+from symphony_doctor.cli.request import ClusterOptions, request_of
 from symphony_doctor.cli.target_options import RUNNING_CLUSTER, SUDO
 from symphony_doctor.cli.time_options import TIME, last_second
 from symphony_doctor.cli.user_path import UserPath
@@ -81,7 +81,7 @@ def restore(
     missing: bool,
     deleted_accounts: bool,
     is_json: bool,
-    target: Target,
+    target: ClusterOptions,
     options: RepairOptions,
 ) -> int:
     """Restore accounts, streams and consumers into a running cluster.
@@ -96,7 +96,7 @@ def restore(
       symphony-doctor backup restore --account alice --stream ORDERS --dry-run
       symphony-doctor backup restore --account alice --stream KV_users --keys 'eu.>' --missing
     """  # noqa: D301 - \b keeps click from joining lines
-    from symphony_doctor.backup.restore.plan import Selection
+    from symphony_doctor.backup.restore.plan import RestoreSelection
     from symphony_doctor.workflows.backup import restore as workflow
     from symphony_doctor.workflows.backup.keys import KeyCommand
 
@@ -104,7 +104,7 @@ def restore(
     if restores_only_keys and (options.confirmed or deleted_accounts):
         raise UsageError("--keys and --missing cannot be used with --yes-destructive or --deleted-accounts")
     session, backup = _open_session_and_backup(directory, latest_time, target, options, is_json)
-    selection = Selection(accounts, streams, options.confirmed, deleted_accounts)
+    selection = RestoreSelection(accounts, streams, options.confirmed, deleted_accounts)
     if restores_only_keys:
         return run_interruptible(KeyCommand(session, backup, keys, missing).run(selection))
     return run_interruptible(workflow.restore(backup, selection, session))
@@ -126,16 +126,16 @@ def diff(accounts: tuple[str, ...], streams: tuple[str, ...], keys: tuple[str, .
     Example:
       symphony-doctor backup diff /var/backups/symphony --at yesterday --stream KV_users
     """  # noqa: D301 - \b keeps click from joining lines
-    from symphony_doctor.backup.restore.plan import Selection
+    from symphony_doctor.backup.restore.plan import RestoreSelection
     from symphony_doctor.workflows.backup.keys import KeyCommand
 
     session, backup = _open_session_and_backup(**others)
     key_command = KeyCommand(session, backup, keys, is_diff=True)
-    return run_interruptible(key_command.run(Selection(accounts, streams)))
+    return run_interruptible(key_command.run(RestoreSelection(accounts, streams)))
 
 
 def _open_session_and_backup(
-    directory: Path | None, latest_time: datetime | None, target: Target, options: RepairOptions, is_json: bool
+    directory: Path | None, latest_time: datetime | None, target: ClusterOptions, options: RepairOptions, is_json: bool
 ) -> tuple[ChangeSession, Backup]:
     """Open a session for changes to the cluster, and the backup to use: the last one up to the time of ``--at``.
 

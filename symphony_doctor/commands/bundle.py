@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING
 
 import click
 
-from symphony_doctor.cli.options import OUTPUT, size
+from symphony_doctor.cli.options import OUTPUT, parse_size
 from symphony_doctor.cli.report_format import warn_of_suffix
-from symphony_doctor.cli.request import Target, request_of
+from symphony_doctor.cli.request import ClusterOptions, request_of
 from symphony_doctor.cli.suggestions import SuggestingGroup
 from symphony_doctor.cli.target_options import evidence_options
 from symphony_doctor.cli.time_options import TIME
@@ -26,12 +26,12 @@ from symphony_doctor.model.command import shell_line
 from symphony_doctor.terminal.prose import print_notice
 
 if TYPE_CHECKING:
-    from symphony_doctor.bundles.manifest import Manifest, Omitted
+    from symphony_doctor.bundles.manifest import Manifest, OmittedFile
     from symphony_doctor.sources.bundle import Bundle
     from symphony_doctor.workflows.bundle import WrittenBundle
 
 
-def made_lines(bundle: WrittenBundle) -> Iterator[str]:
+def creation_notices(bundle: WrittenBundle) -> Iterator[str]:
     """Yield the notices about a new bundle: missing evidence, omitted files, the file of real names, its path."""
     yield from map(printable, bundle.lacking)
     for omitted in bundle.manifest.left_out:
@@ -84,7 +84,7 @@ def _indented_name(path: str) -> str:
     return "  " * len(folders) + name
 
 
-def _omission_line(omitted: Omitted) -> str:
+def _omission_line(omitted: OmittedFile) -> str:
     size = f", {omitted.size:,} bytes" if omitted.size else ""
     return f"not included: {omitted.name}{size} ({omitted.why})"
 
@@ -122,7 +122,7 @@ def command() -> None:
     "--profiles", is_flag=True, help="Add the goroutine, heap and CPU profiles of each server. Takes 5 s longer."
 )
 def collect(
-    target: Target,
+    target: ClusterOptions,
     output: Path | None,
     max_size: str,
     excluded: tuple[str, ...],
@@ -151,12 +151,12 @@ def collect(
     if profiles:
         _check_profiles_allowed(anonymize=anonymize, is_offline=not request.network)
     log_start = _parse_log_start(since)
-    options = BundleOptions(size("--max-size", max_size), frozenset(excluded), log_start, anonymize, profiles)
+    options = BundleOptions(parse_size("--max-size", max_size), frozenset(excluded), log_start, anonymize, profiles)
     if output is not None:
         check_writable(output)
     warn_of_suffix(output, "a .tar.gz archive")
     bundle = run_interruptible(make_bundle(request, output, options))
-    for line in made_lines(bundle):
+    for line in creation_notices(bundle):
         print_notice(line)
     click.echo(shell_line("symphony-doctor", "run", "--bundle", str(bundle.path)))
     return 0

@@ -76,7 +76,7 @@ def explain(code: str, checks_directories: tuple[Path, ...]) -> None:
     """  # noqa: D301 - \b keeps click from joining lines
     import shutil
 
-    from symphony_doctor.engine.load import Loaded
+    from symphony_doctor.engine.load import LoadedChecks
     from symphony_doctor.formats.nats.known_errors import known_error
     from symphony_doctor.reports.check_list import explain_check
     from symphony_doctor.workflows.check_selection import choose, load_checks
@@ -93,7 +93,7 @@ def explain(code: str, checks_directories: tuple[Path, ...]) -> None:
         return
     loaded = load_checks(checks_directories)
     # select by the code, and ignore nothing; a family such as CF selects several checks
-    chosen = choose(Loaded(loaded.catalogue, loaded.broken), [code], [])
+    chosen = choose(LoadedChecks(loaded.catalogue, loaded.broken), [code], [])
     width = min(100, shutil.get_terminal_size().columns)
     click.echo("\n\n".join(explain_check(check, width=width) for check in chosen))
 

@@ -12,7 +12,7 @@ from symphony_doctor.changes.repair_options import RepairOptions
 from symphony_doctor.cli.option_groups import GroupedCommand
 from symphony_doctor.cli.options import FORCE, OUTPUT
 from symphony_doctor.cli.repair_options import DRY_RUN, SERVICE, YES, change_options
-from symphony_doctor.cli.request import Target, request_of
+from symphony_doctor.cli.request import ClusterOptions, request_of
 from symphony_doctor.cli.target_options import INVENTORY, NODES
 from symphony_doctor.cli.time_options import DURATION
 from symphony_doctor.console.interrupts import run_interruptible
@@ -32,7 +32,12 @@ _REPAIR_LIFETIME_SECONDS: Final = 3600.0
 @change_options(DRY_RUN, YES, SERVICE)
 @NODES.plus(*INVENTORY)
 def command(
-    target: Target, options: RepairOptions, output: Path | None, repair: bool, expires: float | None, force: bool
+    target: ClusterOptions,
+    options: RepairOptions,
+    output: Path | None,
+    repair: bool,
+    expires: float | None,
+    force: bool,
 ) -> int:
     """Write credentials of the system account to a file, for monitoring and for the nats command line.
 
@@ -49,7 +54,7 @@ def command(
     from symphony_doctor.formats.nats.jwt_make import credentials_file
     from symphony_doctor.formats.nats.seeds import make_user
     from symphony_doctor.sources.nats.own_users import READ_SUBJECTS, REPAIR_SUBJECTS
-    from symphony_doctor.workflows.access_step import diagnosis
+    from symphony_doctor.workflows.access_step import diagnosis_command_line
     from symphony_doctor.workflows.check_selection import load_checks
     from symphony_doctor.workflows.credentials import find_signer
     from symphony_doctor.workflows.sessions import open_session
@@ -69,7 +74,7 @@ def command(
     _report_file(path, now, lifetime, is_for_repairs=repair)
     # this command may have changed the cluster, so suggest a diagnosis
     if session.locks.has_changed:
-        session.dialogue.tell(f"Next: {diagnosis(session)}")
+        session.dialogue.notify(f"Next: {diagnosis_command_line(session)}")
     return 0
 
 

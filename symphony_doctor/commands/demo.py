@@ -100,7 +100,7 @@ async def _repair(lab: Lab, request: Request, checks: tuple[Check, ...]) -> bool
     If a step takes effect only after a restart, restart its node.
     """
     from symphony_doctor.sources.nats.credentials import creds_file
-    from symphony_doctor.workflows.fix.repair import Repair
+    from symphony_doctor.workflows.fix.repair import RepairRun
     from symphony_doctor.workflows.sessions import open_session
 
     users = tuple(creds_file(lab.credentials_of(account.name)) for account in lab.keys.users)
@@ -109,7 +109,7 @@ async def _repair(lab: Lab, request: Request, checks: tuple[Check, ...]) -> bool
     session = open_session(request, repair_options, checks)
     # the messages of the repair belong to the demonstration, on standard output
     session = session.at(dialogue=replace(session.dialogue, err=click.echo))
-    repair = Repair(session)
+    repair = RepairRun(session)
     report, _ = await session.diagnose()
     await repair.run_round(report)
     for outcome in repair.outcomes:

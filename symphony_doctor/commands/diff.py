@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.cli.exit_status import UNPROVEN
 from symphony_doctor.cli.options import JSON
-from symphony_doctor.cli.request import Target, request_of
+from symphony_doctor.cli.request import ClusterOptions, request_of
 from symphony_doctor.cli.target_options import evidence_options
 from symphony_doctor.console.interrupts import run_interruptible
 from symphony_doctor.console.output import write_clean
@@ -21,7 +21,7 @@ from symphony_doctor.workflows.gather import observe
 @click.command("diff")
 @evidence_options(samples=1)
 @JSON
-def command(target: Target, is_json: bool) -> int:
+def command(target: ClusterOptions, is_json: bool) -> int:
     """Show all keys of symphony.config and nats.config that differ between nodes.
 
     Values that may be secret are shown as fingerprints. The output includes keys that must differ, such as names and

@@ -15,7 +15,7 @@ from symphony_doctor.cli.completion import complete_nodes
 from symphony_doctor.cli.option_groups import GroupedGroup, hide_options
 from symphony_doctor.cli.options import Option
 from symphony_doctor.cli.repair_options import ACCOUNT_ACCESS, JOURNAL, LOST, SERVICE, YES, change_options
-from symphony_doctor.cli.request import Target, request_of
+from symphony_doctor.cli.request import ClusterOptions, request_of
 from symphony_doctor.cli.target_options import DEBUG_PODS, OFFLINE, RUNNING_CLUSTER, evidence_options
 from symphony_doctor.cli.user_path import UserPath
 from symphony_doctor.commands.checks import CHECKS_DIR, carry_checks
@@ -59,7 +59,7 @@ from symphony_doctor.workflows.diagnose import new_secrets
 @KEY_FILE.but(help="Private key of that backup.")
 @PASSPHRASE_FILE.but(help="File with the passphrase of that backup.  [default: ask]")
 def command(
-    target: Target,
+    target: ClusterOptions,
     reporting: ReportOptions,
     watching: WatchOptions,
     options: RepairOptions,
@@ -129,7 +129,9 @@ def log(journal: Path | None) -> None:
 @RUNNING_CLUSTER.plus(DEBUG_PODS, OFFLINE)
 @change_options(YES, *ACCOUNT_ACCESS, SERVICE)
 @CHECKS_DIR
-def undo_steps(step: str | None, target: Target, options: RepairOptions, checks_directories: tuple[Path, ...]) -> None:
+def undo_steps(
+    step: str | None, target: ClusterOptions, options: RepairOptions, checks_directories: tuple[Path, ...]
+) -> None:
     """Undo the last plan, or the plan or step that STEP names. `fix log` lists all steps.
 
     \b

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from symphony_doctor import __version__
 from symphony_doctor.cli.options import FORCE, OUTPUT
 from symphony_doctor.cli.report_format import warn_of_suffix
-from symphony_doctor.cli.request import Target, request_of
+from symphony_doctor.cli.request import ClusterOptions, request_of
 from symphony_doctor.cli.target_options import LOAD_BALANCER, NO_SEEDS, NODES, OFFLINE
 from symphony_doctor.console.interrupts import run_interruptible
 from symphony_doctor.console.output import check_writable, print_document, write_clean
@@ -22,7 +22,7 @@ from symphony_doctor.formats.printable import printable
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.command import doctor_command
 from symphony_doctor.model.evidence import Seen
-from symphony_doctor.reports.inventory_text import Entry, Table
+from symphony_doctor.reports.inventory_text import InventoryTextEntry, Table
 from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.inventory_file import NAME
 from symphony_doctor.sources.node.directory import NodeDirectory
@@ -33,7 +33,7 @@ from symphony_doctor.workflows.diagnose import new_secrets
 from symphony_doctor.workflows.gather import observe
 
 
-def tables(request: Request, cluster: Cluster, environment: Mapping[str, str]) -> tuple[Table, ...]:
+def inventory_tables_of(request: Request, cluster: Cluster, environment: Mapping[str, str]) -> tuple[Table, ...]:
     """Return the tables of the inventory: the top level, the nodes with a directory, and then the other nodes."""
     node_by_place = {node.directory: node for node in cluster.nodes if node.directory is not None}
     with_directory = [_table_with_directory(given, node_by_place.get(given.place)) for given in request.directories]
@@ -44,7 +44,7 @@ def tables(request: Request, cluster: Cluster, environment: Mapping[str, str]) -
     return (top_level, *with_directory, *without_directory)
 
 
-def advertised(request: Request, cluster: Cluster) -> tuple[str, ...]:
+def unqueried_addresses(request: Request, cluster: Cluster) -> tuple[str, ...]:
     """Return the client addresses that servers advertise in ``connect_urls``, and that were not queried yet."""
     urls: list[str] = []
     for node in cluster.nodes:
@@ -58,12 +58,12 @@ def _table_with_directory(given: NodeDirectory, node: Node | None) -> Table:
     """Return the table of a node whose directory is known. ``node`` is what was read there, if anything."""
     name = node.name if node is not None else given.name or given.directory.name
     if isinstance(given.host, ContainerHost):
-        return Table(name, (Entry("dir", given.place),))
-    entries = [Entry("dir", str(given.directory.absolute() if given.host is None else given.directory))]
+        return Table(name, (InventoryTextEntry("dir", given.place),))
+    entries = [InventoryTextEntry("dir", str(given.directory.absolute() if given.host is None else given.directory))]
     if given.host is not None:
-        entries.append(Entry("ssh", given.host.url.removeprefix("ssh://")))
+        entries.append(InventoryTextEntry("ssh", given.host.url.removeprefix("ssh://")))
         if given.host.sudo:
-            entries.append(Entry("sudo", value=True))
+            entries.append(InventoryTextEntry("sudo", value=True))
     return Table(name, tuple(entries))
 
 
@@ -74,55 +74,64 @@ def _table_without_directory(node: Node, directories: tuple[NodeDirectory, ...])
     """
     directory = str(directories[0].directory.absolute()) if directories else "/opt/symphony"
     host = (node.client_url or node.name).rpartition(":")[0] or node.name
-    suggestions = (Entry("dir", directory, proposed=True), Entry("ssh", host.strip("[]"), proposed=True))
+    suggestions = (
+        InventoryTextEntry("dir", directory, proposed=True),
+        InventoryTextEntry("ssh", host.strip("[]"), proposed=True),
+    )
     if node.client_url is not None and isinstance(node.greeting, Seen):
         why = "Its server responds. To read its files too, complete `dir`, and `ssh` if it is on another host."
-        return Table(node.name, (Entry("nats", node.client_url), *suggestions), why)
+        return Table(node.name, (InventoryTextEntry("nats", node.client_url), *suggestions), why)
     origins = " and ".join(node.known_from) or "the other nodes"
     return Table(node.name, suggestions, f"Found through {origins}, but unreachable from here.", proposed=True)
 
 
-def _top_level_entries(request: Request, cluster: Cluster, environment: Mapping[str, str]) -> Iterator[Entry]:
+def _top_level_entries(
+    request: Request, cluster: Cluster, environment: Mapping[str, str]
+) -> Iterator[InventoryTextEntry]:
     """Yield the entries that apply to all nodes: the credentials, the TLS files and the load balancers."""
     yield from _credential_entries(request, cluster, environment)
     tls_files = {"tlsca": request.tls.authority, "tlscert": request.tls.certificate, "tlskey": request.tls.key}
     for key, path in tls_files.items():
         if path is not None:
-            yield Entry(key, str(path.absolute()))
+            yield InventoryTextEntry(key, str(path.absolute()))
     if request.load_balancers:
-        yield Entry("load-balancers", tuple(str(path.absolute()) for path in request.load_balancers))
+        yield InventoryTextEntry("load-balancers", tuple(str(path.absolute()) for path in request.load_balancers))
 
 
-def _credential_entries(request: Request, cluster: Cluster, environment: Mapping[str, str]) -> Iterator[Entry]:
+def _credential_entries(
+    request: Request, cluster: Cluster, environment: Mapping[str, str]
+) -> Iterator[InventoryTextEntry]:
     """Yield the entry for the credentials of the request. Without any, yield the saved contexts of this cluster."""
     users = [user for user in (request.credentials, *request.further_credentials) if user is not None]
     files = tuple(str(user.creds_file.absolute()) for user in users if user.creds_file is not None)
     contexts = [user.label.removeprefix("context ") for user in users if user.label.startswith("context ")]
     if files:
-        yield Entry("creds", files if len(files) > 1 else files[0])
+        yield InventoryTextEntry("creds", files if len(files) > 1 else files[0])
     elif contexts:
-        yield Entry("context", contexts[0])
+        yield InventoryTextEntry("context", contexts[0])
     elif users and users[0].nkey_file is not None:
-        yield Entry("nkey", str(users[0].nkey_file.absolute()))
+        yield InventoryTextEntry("nkey", str(users[0].nkey_file.absolute()))
     else:
         yield from _context_entries(cluster, environment)
 
 
-def _context_entries(cluster: Cluster, environment: Mapping[str, str]) -> Iterator[Entry]:
+def _context_entries(cluster: Cluster, environment: Mapping[str, str]) -> Iterator[InventoryTextEntry]:
     """Yield an entry for each saved context that leads to one of the nodes. If there are several, only suggest them."""
     from symphony_doctor.sources.nats.context import saved_contexts
 
     addresses = {node.client_url for node in cluster.nodes}
     names = [name for name, urls in saved_contexts(environment) if not addresses.isdisjoint(map(_host_and_port, urls))]
     for name in names:
-        yield Entry("context", name, "A context of the nats command line for this cluster.", proposed=len(names) > 1)
+        yield InventoryTextEntry(
+            "context", name, "A context of the nats command line for this cluster.", proposed=len(names) > 1
+        )
 
 
 def _host_and_port(url: str) -> str:
     return url.rpartition("://")[2].rpartition("@")[2]
 
 
-def chosen(table: Table) -> Iterator[str]:
+def table_notices(table: Table) -> Iterator[str]:
     """Yield a notice for each entry of a table, with its reason. Skip a suggested entry that has no reason."""
     name = f"node {table.name}" if table.name else "all nodes"
     if table.proposed:
@@ -141,7 +150,7 @@ def chosen(table: Table) -> Iterator[str]:
 @OUTPUT.but(default=NAME, show_default=True)
 @FORCE
 @click.option("--print-schema", is_flag=True, help="Print the JSON Schema of the file.")
-def command(target: Target, output: Path, *, force: bool, print_schema: bool) -> None:
+def command(target: ClusterOptions, output: Path, *, force: bool, print_schema: bool) -> None:
     """Write an inventory (symphony-doctor.toml) of the given or discovered nodes.
 
     Nodes come from --node, --local (the default) and --docker, and from the routes and advertised addresses of these
@@ -167,14 +176,14 @@ def command(target: Target, output: Path, *, force: bool, print_schema: bool) ->
     secrets = new_secrets()
     cluster = run_interruptible(observe(request, secrets))
     # the servers may advertise addresses that were not queried yet; they can reveal more nodes
-    further_urls = advertised(request, cluster) if request.network else ()
+    further_urls = unqueried_addresses(request, cluster) if request.network else ()
     if further_urls:
         request, cluster = run_interruptible(_observe_with_servers(request, further_urls, secrets))
-    inventory_tables = tables(request, cluster, os.environ)
+    inventory_tables = inventory_tables_of(request, cluster, os.environ)
     _write_inventory(inventory_tables, output, secrets)
     # tell the user which values were written, and why
     for table in inventory_tables:
-        for line in chosen(table):
+        for line in table_notices(table):
             print_notice(printable(line))
     print_notice(f"Created {output}. {doctor_command('run')} now uses it")
 
@@ -196,7 +205,7 @@ def _write_inventory(inventory_tables: tuple[Table, ...], output: Path, secrets:
             os.lchown(output, 0, 0)
 
 
-def _request_with_local_default(target: Target) -> Request:
+def _request_with_local_default(target: ClusterOptions) -> Request:
     """Build the request. If the options name no cluster, try ``--local``, and then the discovery of ``run``.
 
     If both fail, raise the error of ``--local``, which lists the places that were searched.

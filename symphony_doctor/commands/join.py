@@ -12,9 +12,9 @@ from msgspec.structs import replace
 from symphony_doctor.changes.repair_options import RepairOptions
 from symphony_doctor.cli.backup_secrets import BACKUP
 from symphony_doctor.cli.completion import complete_directory
-from symphony_doctor.cli.discovery import located, with_peers
+from symphony_doctor.cli.discovery import with_hosts_resolved, with_peers
 from symphony_doctor.cli.inventory import LoadedInventory, load_inventory, login_options_from, named_node, print_notices
-from symphony_doctor.cli.login import Login, LoginOptions, log_in
+from symphony_doctor.cli.login import LoginOptions, ResolvedLogin, resolve_login
 from symphony_doctor.cli.option_groups import GroupedCommand
 from symphony_doctor.cli.privileges import ask_for_remote_sudo, use_local_sudo
 from symphony_doctor.cli.repair_options import (
@@ -28,7 +28,7 @@ from symphony_doctor.cli.repair_options import (
     by_name,
     change_options,
 )
-from symphony_doctor.cli.request import Target, cluster_options
+from symphony_doctor.cli.request import ClusterOptions, cluster_options
 from symphony_doctor.cli.target_options import ACCESS
 from symphony_doctor.console.interrupts import run_interruptible
 from symphony_doctor.console.invocation import carry
@@ -80,7 +80,7 @@ def command(
     replaced: tuple[str, ...],
     backup: Path | None,
     options: RepairOptions,
-    target: Target,
+    target: ClusterOptions,
 ) -> int:
     """Connect PRIMARY and the other nodes to one cluster without data loss.
 
@@ -113,7 +113,7 @@ def command(
     _prepare_access((primary, *others), inventory, target)
 
     login_options = _login_options(target, inventory, primary)
-    login = log_in(login_options, os.environ, named=True)
+    login = resolve_login(login_options, os.environ, named=True)
     # the login can also have credentials of the environment, which the user has not named
     named_users = login.credentials if login_options.is_any else ()
     request = Request(
@@ -160,7 +160,7 @@ class _SystemAccess(Struct, frozen=True):
     session: ChangeSession
     request: Request
     nodes: Survey
-    login: Login
+    login: ResolvedLogin
     named_users: tuple[Credentials, ...]
 
     def prepare(self, mode: Mode, hosts: dict[str, str], *, is_replacement: bool) -> None:
@@ -233,7 +233,7 @@ class _SystemAccess(Struct, frozen=True):
             raise UsageError(f"cannot read and compare all streams: {error}") from None
 
 
-def _prepare_access(texts: tuple[str, ...], inventory: LoadedInventory | None, target: Target) -> None:
+def _prepare_access(texts: tuple[str, ...], inventory: LoadedInventory | None, target: ClusterOptions) -> None:
     """Get root's rights on the nodes if they need sudo, and let offered commands find the same nodes."""
     nodes = [named_node(inventory, text, sudo=target.sudo)[0] for text in texts]
     if target.sudo and any(node.host is None for node in nodes):
@@ -242,7 +242,7 @@ def _prepare_access(texts: tuple[str, ...], inventory: LoadedInventory | None, t
     carry(cluster=cluster_options(replace(target, nodes=tuple(node.place for node in nodes))))
 
 
-def _login_options(target: Target, inventory: LoadedInventory | None, primary: str) -> LoginOptions:
+def _login_options(target: ClusterOptions, inventory: LoadedInventory | None, primary: str) -> LoginOptions:
     """Add the login of the inventory. If that may describe another cluster, add only its ``creds``."""
     if inventory is None:
         return target.login
@@ -254,7 +254,7 @@ def _login_options(target: Target, inventory: LoadedInventory | None, primary: s
 def _shells(
     node_arguments: tuple[str, ...],
     inventory: LoadedInventory | None,
-    target: Target,
+    target: ClusterOptions,
     options: RepairOptions,
     replaced: tuple[str, ...],
 ) -> list[NodeShell]:
@@ -267,7 +267,7 @@ def _shells(
 
     nodes_with_services = [named_node(inventory, argument, sudo=target.sudo) for argument in node_arguments]
     # search the hosts that were named without a directory
-    nodes = located(tuple(node for node, _ in nodes_with_services), seconds=target.seconds)
+    nodes = with_hosts_resolved(tuple(node for node, _ in nodes_with_services), seconds=target.seconds)
     if len({node.identity for node in nodes}) < len(node_arguments):
         raise UsageError("two nodes have the same directory")
     shells = [_shell_for(node, options, service) for node, (_, service) in zip(nodes, nodes_with_services, strict=True)]
@@ -296,7 +296,7 @@ def _shell_for(node: NodeDirectory, options: RepairOptions, inventory_service: s
     return NodeShell(name, node, dict(os.environ), service)
 
 
-def _readable_peers(node: NodeDirectory, ssh_user: str, target: Target) -> list[NodeDirectory]:
+def _readable_peers(node: NodeDirectory, ssh_user: str, target: ClusterOptions) -> list[NodeDirectory]:
     """Return the nodes that the routes of ``node`` lead to and that SSH can read. Print a notice for each other one."""
     _, *peers = with_peers((node,), (), ssh_user, sudo=target.sudo, seconds=target.seconds)
     print_notices(printable(f"--ssh: {peer.failure.why}") for peer in peers if peer.failure)

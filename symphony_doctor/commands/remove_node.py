@@ -18,7 +18,7 @@ from symphony_doctor.cli.repair_options import (
     YES_DESTRUCTIVE,
     change_options,
 )
-from symphony_doctor.cli.request import Target, request_of
+from symphony_doctor.cli.request import ClusterOptions, request_of
 from symphony_doctor.cli.target_options import evidence_options
 from symphony_doctor.console.interrupts import run_interruptible
 from symphony_doctor.console.output import write_json
@@ -38,7 +38,7 @@ from symphony_doctor.errors import UsageError
     ALLOW_PAUSE,
 )
 @JSON
-def command(target: Target, name: str, options: RepairOptions, is_json: bool) -> int:
+def command(target: ClusterOptions, name: str, options: RepairOptions, is_json: bool) -> int:
     """Remove NODE from the cluster without losing data.
 
     Streams and consumers with a single copy get more replicas first, or move to another node. Then NODE is stopped and
@@ -52,8 +52,8 @@ def command(target: Target, name: str, options: RepairOptions, is_json: bool) ->
       symphony-doctor remove-node node5 --ssh --temporary-keys --dry-run
       symphony-doctor remove-node node5 --ssh --temporary-keys
     """  # noqa: D301 - \b keeps click from joining lines
-    from symphony_doctor.reports.removal import Status, result_document, result_text
-    from symphony_doctor.safety.gate import Consent
+    from symphony_doctor.reports.removal import RemovalStatus, result_document, result_text
+    from symphony_doctor.safety.gate import AcceptedRisks
     from symphony_doctor.workflows.check_selection import load_checks
     from symphony_doctor.workflows.remove_node import NodeRemoval
     from symphony_doctor.workflows.sessions import open_session
@@ -63,9 +63,9 @@ def command(target: Target, name: str, options: RepairOptions, is_json: bool) ->
         raise UsageError("remove-node needs a running cluster, so it cannot be used with --offline or a bundle")
     checks = load_checks(None, request.judging).checks
     session = open_session(request, options, checks, is_json=is_json, needs_terminal=True)
-    accepted_risks = Consent(pauses=options.allow_pause)
+    accepted_risks = AcceptedRisks(pauses=options.allow_pause)
     result = run_interruptible(NodeRemoval(name, session, accepted_risks).run())
-    session.dialogue.tell(result_text(result))
+    session.dialogue.notify(result_text(result))
     if is_json:
         write_json(result_document(result), session.dialogue.secrets)
-    return 0 if result.status in {Status.REMOVED, Status.PLANNED} else 1
+    return 0 if result.status in {RemovalStatus.REMOVED, RemovalStatus.PLANNED} else 1

@@ -18,7 +18,7 @@ from symphony_doctor.cli.repair_options import (
     YES_DESTRUCTIVE,
     change_options,
 )
-from symphony_doctor.cli.request import Target, request_of
+from symphony_doctor.cli.request import ClusterOptions, request_of
 from symphony_doctor.cli.target_options import RUNNING_CLUSTER
 from symphony_doctor.console.interrupts import run_interruptible
 from symphony_doctor.console.output import write_json
@@ -56,7 +56,7 @@ def command(
     wait: float | None,
     no_resume: bool,
     is_json: bool,
-    target: Target,
+    target: ClusterOptions,
     options: RepairOptions,
 ) -> int:
     """Restart NODEs, or all nodes, one at a time and without a loss of data.
@@ -73,7 +73,7 @@ def command(
     import msgspec
 
     from symphony_doctor.changes.restarter import RECOVERY_SECONDS
-    from symphony_doctor.safety.gate import Consent, Ground
+    from symphony_doctor.safety.gate import AcceptedRisks, RefusalKind
     from symphony_doctor.workflows.check_selection import load_checks
     from symphony_doctor.workflows.restart import RestartOptions, RollingRestart
     from symphony_doctor.workflows.sessions import open_session
@@ -83,13 +83,13 @@ def command(
     request = request_of(target, is_for_change=True)
     # An edited configuration that takes something away normally forbids a stop. Here it is accepted, because an
     # operator restarts nodes to put edits into effect, and the plan lists these edits.
-    accepted_risks = Consent(allow_pause, allow_unknown, options.confirmed, planned=frozenset({Ground.EDIT}))
+    accepted_risks = AcceptedRisks(allow_pause, allow_unknown, options.confirmed, planned=frozenset({RefusalKind.EDIT}))
     checks = load_checks(None, request.judging).checks
     session = open_session(request, options, checks, is_json=is_json)
     recovery_seconds = RECOVERY_SECONDS if wait is None else wait
     restart_options = RestartOptions(names, while_down or "", accepted_risks, recovery_seconds, resumes=not no_resume)
     result = run_interruptible(RollingRestart(session, restart_options).run())
-    session.dialogue.tell(result.message)
+    session.dialogue.notify(result.message)
     if is_json:
         write_json(msgspec.to_builtins(result), session.dialogue.secrets)
     return result.status

@@ -23,7 +23,7 @@ from symphony_doctor.cli.baseline import BASELINE, narrow
 from symphony_doctor.cli.completion import complete_codes
 from symphony_doctor.cli.exit_status import exit_status
 from symphony_doctor.cli.option_groups import GroupedCommand
-from symphony_doctor.cli.options import NO_COLOR, WAIT, Option, OptionSet, codes
+from symphony_doctor.cli.options import NO_COLOR, WAIT, Option, OptionSet, split_codes
 from symphony_doctor.cli.repair_options import (
     ACCOUNT_ACCESS,
     ALLOW_PAUSE,
@@ -36,7 +36,7 @@ from symphony_doctor.cli.repair_options import (
     change_options,
 )
 from symphony_doctor.cli.report_format import format_options, warn_of_plain_text
-from symphony_doctor.cli.request import Target, request_of
+from symphony_doctor.cli.request import ClusterOptions, request_of
 from symphony_doctor.cli.target_options import evidence_options
 from symphony_doctor.cli.time_options import DURATION
 from symphony_doctor.cli.user_path import UserPath
@@ -62,7 +62,7 @@ from symphony_doctor.workflows.check_selection import choose, load_checks, not_l
 from symphony_doctor.workflows.diagnose import diagnose_cluster, for_this_reader, new_secrets, write
 
 if TYPE_CHECKING:
-    from symphony_doctor.engine.load import Loaded
+    from symphony_doctor.engine.load import LoadedChecks
     from symphony_doctor.model.check import Check
     from symphony_doctor.reports.json_v1 import ReportV1
 
@@ -311,7 +311,12 @@ def _processor_seconds() -> float:
 @FIX
 @REPAIRS.plus(LOST)
 def command(
-    target: Target, reporting: ReportOptions, watching: WatchOptions, options: RepairOptions, fix: bool, no_ssh: bool
+    target: ClusterOptions,
+    reporting: ReportOptions,
+    watching: WatchOptions,
+    options: RepairOptions,
+    fix: bool,
+    no_ssh: bool,
 ) -> int:
     """Diagnose a cluster from its node directories, its NATS servers, or both.
 
@@ -393,7 +398,7 @@ def diagnose(
     carry_checks(reporting.checks_directories)
     loaded = load_checks(reporting.checks_directories, request.judging)
     check_codes, finding_ids = _parse_selection(reporting.selected, fix=fix)
-    checks = choose(loaded, check_codes, codes(reporting.ignored))
+    checks = choose(loaded, check_codes, split_codes(reporting.ignored))
     if reporting.output is not None:
         check_writable(reporting.output)
     request = replace(request, repair_credentials=options.credentials, journal=options.journal)
@@ -411,7 +416,7 @@ def _parse_selection(selected: tuple[str, ...], *, fix: bool) -> tuple[list[str]
 
     An ID begins with the code of its check. Raises ``UsageError`` for an ID without a repair.
     """
-    entries = codes(selected)
+    entries = split_codes(selected)
     finding_ids = frozenset(entry for entry in entries if _FINDING_ID.fullmatch(entry))
     if finding_ids and not fix:
         raise UsageError(f"--select {min(finding_ids)} is the ID of a finding, which works only with fix. Use its code")
@@ -423,7 +428,7 @@ class _Diagnosis(Struct, frozen=True):
     """A cluster with the selected ``checks``, and the three ways to run them. ``loaded`` has all checks."""
 
     request: Request
-    loaded: Loaded
+    loaded: LoadedChecks
     checks: Sequence[Check]
     reporting: ReportOptions
     secrets: Secrets
@@ -470,7 +475,7 @@ class _Diagnosis(Struct, frozen=True):
         # a person gets the final report of all checks, not only of those that were selected for the repair
         is_for_person = reporting.format_ == "terminal" and reporting.output is None
         # an empty selection stands for all checks that are not ignored
-        shown_checks = choose(self.loaded, (), codes(reporting.ignored)) if is_for_person else ()
+        shown_checks = choose(self.loaded, (), split_codes(reporting.ignored)) if is_for_person else ()
         plugins = providers(reporting.checks_directories)
         wait = reporting.wait or 0.0
         result = run_interruptible(diagnose_and_repair(session, self.checks, plugins, wait, shown=shown_checks))

@@ -8,7 +8,7 @@ import sys
 import click
 
 from symphony_doctor.cli.exit_status import UNPROVEN
-from symphony_doctor.cli.request import Target, request_of
+from symphony_doctor.cli.request import ClusterOptions, request_of
 from symphony_doctor.cli.target_options import evidence_options
 from symphony_doctor.console.interrupts import run_interruptible
 from symphony_doctor.console.output import write_clean
@@ -18,7 +18,7 @@ from symphony_doctor.workflows.diagnose import diagnose_with_snapshot, new_secre
 
 @click.command("self-test")
 @evidence_options(samples=1)
-def command(target: Target) -> int:
+def command(target: ClusterOptions) -> int:
     """Show which data the current access provides, which checks are skipped, and which options would enable them.
 
     Accepts the options of `run`. Exit status 0 if all requested data is available, 3 if some is missing.

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.cli.exit_status import UNPROVEN
 from symphony_doctor.cli.options import JSON
-from symphony_doctor.cli.request import Target, request_of
+from symphony_doctor.cli.request import ClusterOptions, request_of
 from symphony_doctor.cli.target_options import evidence_options
 from symphony_doctor.console.interrupts import run_interruptible
 from symphony_doctor.console.output import write_clean
@@ -36,7 +36,9 @@ _PIPE_WIDTH = 10_000
 @click.option("--stream", "names", multiple=True, metavar="NAME", help="Only these streams, such as 'KV_symphony_*'.")
 @click.option("--faulty", is_flag=True, help="Only streams with a fault.")
 @JSON
-def command(target: Target, accounts: tuple[str, ...], names: tuple[str, ...], faulty: bool, is_json: bool) -> int:
+def command(
+    target: ClusterOptions, accounts: tuple[str, ...], names: tuple[str, ...], faulty: bool, is_json: bool
+) -> int:
     """List all streams with expected and actual replicas, leader, lag, size and consumers.
 
     Exit status 3 if some streams could not be read.
@@ -48,7 +50,7 @@ def command(target: Target, accounts: tuple[str, ...], names: tuple[str, ...], f
     """  # noqa: D301 - \b keeps click from joining lines
     from symphony_doctor.engine.placements import placements_of, with_assigned_streams
     from symphony_doctor.reports.stream_list import (
-        Filter,
+        StreamListFilter,
         list_streams,
         stream_rows,
         streams_json,
@@ -62,7 +64,7 @@ def command(target: Target, accounts: tuple[str, ...], names: tuple[str, ...], f
     width = shutil.get_terminal_size().columns if sys.stdout.isatty() else _PIPE_WIDTH
     problems = tuple(unknown_stream_lines(cluster))
     with checking_notice(cluster):
-        rows = stream_rows(cluster, placements_of(cluster), Filter(accounts, names, faulty))
+        rows = stream_rows(cluster, placements_of(cluster), StreamListFilter(accounts, names, faulty))
         document = (
             streams_json(cluster, rows) if is_json else list_streams(cluster, rows, problems=problems, width=width)
         )

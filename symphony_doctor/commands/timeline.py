@@ -14,7 +14,7 @@ from symphony_doctor.cli.exit_status import UNPROVEN
 from symphony_doctor.cli.option_groups import GroupedCommand, hide_options
 from symphony_doctor.cli.options import JSON, NO_COLOR
 from symphony_doctor.cli.repair_options import JOURNAL
-from symphony_doctor.cli.request import Target, request_of
+from symphony_doctor.cli.request import ClusterOptions, request_of
 from symphony_doctor.cli.target_options import evidence_options
 from symphony_doctor.cli.time_options import TIME
 from symphony_doctor.console.interrupts import run_interruptible
@@ -22,7 +22,7 @@ from symphony_doctor.console.output import is_ascii, is_colored, write_clean
 from symphony_doctor.formats.printable import one_line
 from symphony_doctor.formats.secrets.document_texts import Form
 from symphony_doctor.model.cluster import Cluster
-from symphony_doctor.model.evidence import Missing, State
+from symphony_doctor.model.evidence import EvidenceState, Missing
 from symphony_doctor.model.timeline import Timeline
 from symphony_doctor.reports._words import ascii_only
 from symphony_doctor.reports.text.timeline import timeline_screen
@@ -48,7 +48,7 @@ from symphony_doctor.workflows.timeline import read_timeline
 @click.option("-v", "--verbose", is_flag=True, help="Show every event of each episode.")
 @NO_COLOR
 def command(
-    target: Target,
+    target: ClusterOptions,
     since: str,
     until: str,
     journal: Path | None,
@@ -103,7 +103,7 @@ def _exit_status(timeline: Timeline, cluster: Cluster) -> int:
 
 def _is_unreadable(log: object) -> bool:
     """Tell whether the reading of a log has failed. A log that does not exist, or was not asked for, has not."""
-    return isinstance(log, Missing) and log.state is not State.NOT_ASKED and not log.is_absence
+    return isinstance(log, Missing) and log.state is not EvidenceState.NOT_ASKED and not log.is_absence
 
 
 hide_options(command, "urls", "load_balancers", "samples", "interval", "debug_pods")

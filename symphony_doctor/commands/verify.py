@@ -9,8 +9,8 @@ from msgspec.structs import replace
 
 from symphony_doctor.changes.repair_options import RepairOptions
 from symphony_doctor.cli.option_groups import GroupedCommand
-from symphony_doctor.cli.options import Option, size
-from symphony_doctor.cli.request import Target, request_of
+from symphony_doctor.cli.options import Option, parse_size
+from symphony_doctor.cli.request import ClusterOptions, request_of
 from symphony_doctor.cli.target_options import DEBUG_PODS, GENTLE, OFFLINE, RUNNING_CLUSTER, URL
 from symphony_doctor.commands.run import FIX, REPAIRS, REPORT, ReportOptions, WatchOptions, diagnose
 from symphony_doctor.errors import UsageError
@@ -28,7 +28,7 @@ def verification_of(streams: tuple[str, ...], rate: str | None) -> Verification:
             raise UsageError(
                 f"{name!r} is not a valid stream name. Use --node DIR for the Symphony directory of a node"
             )
-    return Verification(streams, size("--rate", rate) if rate is not None else None)
+    return Verification(streams, parse_size("--rate", rate) if rate is not None else None)
 
 
 @click.command("verify", cls=GroupedCommand)
@@ -41,7 +41,7 @@ def verification_of(streams: tuple[str, ...], rate: str | None) -> Verification:
 def command(
     streams: tuple[str, ...],
     rate: str | None,
-    target: Target,
+    target: ClusterOptions,
     reporting: ReportOptions,
     options: RepairOptions,
     fix: bool,

@@ -18,7 +18,7 @@ from symphony_doctor.cli.exit_status import UNPROVEN, exit_status
 from symphony_doctor.cli.option_groups import GroupedCommand
 from symphony_doctor.cli.options import NO_COLOR, Option, OptionSet
 from symphony_doctor.cli.report_format import format_options, warn_of_plain_text
-from symphony_doctor.cli.request import Target, request_of
+from symphony_doctor.cli.request import ClusterOptions, request_of
 from symphony_doctor.cli.target_options import evidence_options
 from symphony_doctor.cli.time_options import DURATION
 from symphony_doctor.cli.user_path import UserPath
@@ -35,13 +35,13 @@ from symphony_doctor.reports._words import to_ascii
 from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.nats.credentials import creds_file
 from symphony_doctor.sources.request import Request
-from symphony_doctor.why.complaint import LONGEST, Complaint
+from symphony_doctor.why.complaint import MAX_ERROR_CHARACTERS, Complaint
 from symphony_doctor.why.pasted_secrets import MASK, has_secret
 from symphony_doctor.workflows.check_selection import load_checks, not_loaded
 from symphony_doctor.workflows.diagnose import for_this_reader, new_secrets
 
 if TYPE_CHECKING:
-    from symphony_doctor.why.report import Result
+    from symphony_doctor.why.report import WhyResult
 
 _FORMATS = ("terminal", "json", "html", "markdown", "paste")
 _MAX_INPUT_BYTES = 64 * 1024**2
@@ -93,7 +93,7 @@ def _check_name(kind: str, name: str) -> None:
         raise UsageError(f"--{kind}: {MASK} is a seed or a JWT, not a name. {_USE_A_FILE}")
     # unless its kind has a pattern of its own, a name has no spaces, dots or wildcards
     pattern = _NAME_PATTERNS.get(kind, r"[^\s.*>]+")
-    max_length = LONGEST // 4  # a quarter of the longest error text that the command accepts
+    max_length = MAX_ERROR_CHARACTERS // 4  # a quarter of the longest error text that the command accepts
     is_valid = len(name) <= max_length and name.isprintable() and re.fullmatch(pattern, name)
     if not is_valid:
         rule = _NAME_RULES.get(kind, _DEFAULT_NAME_RULE)
@@ -118,7 +118,7 @@ class _Presentation(Struct, frozen=True):
 
     def write(self, to_screen: Callable[..., str], to_json: Callable[[], str], secrets: Secrets, masked: int) -> None:
         """Write the answer to its file or to standard output. ``to_screen`` takes the width and ``color``."""
-        from symphony_doctor.why.report import embedded
+        from symphony_doctor.why.report import embed_screen
 
         if self.format_ == "json":
             document = to_json()
@@ -127,7 +127,7 @@ class _Presentation(Struct, frozen=True):
             if is_ascii():
                 document = to_ascii(document)
         else:
-            document = embedded(to_screen(WIDTH, color=False), self.format_)
+            document = embed_screen(to_screen(WIDTH, color=False), self.format_)
         write_clean(document, secrets, self.output, form=FORMS.get(self.format_, Form.PLAIN), masked=masked)
 
 
@@ -204,7 +204,7 @@ def command(
     names: Complaint,
     as_user: Path | None,
     listen: float | None,
-    target: Target,
+    target: ClusterOptions,
     presentation: _Presentation,
     fail_on: str,
 ) -> int:
@@ -254,7 +254,9 @@ def command(
     return _exit_status_of(result, fail_on)
 
 
-def _request_or_explain(target: Target, complaint: Complaint, presentation: _Presentation, secrets: Secrets) -> Request:
+def _request_or_explain(
+    target: ClusterOptions, complaint: Complaint, presentation: _Presentation, secrets: Secrets
+) -> Request:
     """Return the request for the cluster that the options name.
 
     If they name no cluster, first explain the error text of the complaint, and then raise ``NoClusterError``.
@@ -267,7 +269,7 @@ def _request_or_explain(target: Target, complaint: Complaint, presentation: _Pre
         raise
 
 
-def _exit_status_of(result: Result, fail_on: str) -> int:
+def _exit_status_of(result: WhyResult, fail_on: str) -> int:
     """Return the exit status of `why`. ``fail_on`` is the lowest severity that makes the command fail."""
     # a link of the request that fails counts as an error, and gives the same status as a failed repair
     threshold = Severity[fail_on.upper()]

@@ -6,13 +6,13 @@ from typing import TYPE_CHECKING
 
 import click
 
-from symphony_doctor.model.offers import carrying
+from symphony_doctor.model.offers import carrying_options
 
 if TYPE_CHECKING:
     from symphony_doctor.secrets.redaction import Secrets
 
 
-class Invocation:
+class CommandInvocation:
     """The typed arguments, whether tracebacks are shown (``--debug``), and the registries of secrets."""
 
     def __init__(self, arguments: tuple[str, ...] = ()) -> None:
@@ -24,7 +24,7 @@ class Invocation:
 def is_debugging() -> bool:
     """Tell whether this call has ``--debug``."""
     context = click.get_current_context(silent=True)
-    invocation = context.find_object(Invocation) if context is not None else None
+    invocation = context.find_object(CommandInvocation) if context is not None else None
     return invocation is not None and invocation.debug
 
 
@@ -36,13 +36,13 @@ def is_verbose() -> bool:
 
 def carry(**options: object) -> None:
     """Let the commands that this call offers repeat some of its options: the fields of ``Carried``."""
-    click.get_current_context().with_resource(carrying(**options))
+    click.get_current_context().with_resource(carrying_options(**options))
 
 
 def remember(secrets: Secrets) -> Secrets:
     """Let the crash log of this call mask the secrets of a registry; return the registry."""
     context = click.get_current_context(silent=True)
-    invocation = context.find_object(Invocation) if context is not None else None
+    invocation = context.find_object(CommandInvocation) if context is not None else None
     if invocation is not None:
         invocation.registries.append(secrets)
     return secrets

@@ -17,9 +17,9 @@ from msgspec.structs import replace
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Evidence, Seen
 from symphony_doctor.model.server import Route, Server
-from symphony_doctor.reports.progress import Read, Waiting, first_result, progress_lines
+from symphony_doctor.reports.progress import FileReadProgress, PendingActivity, first_result, progress_lines
 from symphony_doctor.sources.node.directory import NodeDirectory
-from symphony_doctor.sources.progress import Progress
+from symphony_doctor.sources.progress import CollectionProgress
 from symphony_doctor.sources.request import Request
 from symphony_doctor.terminal.prose import is_screen, write_progress
 from symphony_doctor.terminal.wait_line import is_wait_shown
@@ -33,7 +33,7 @@ _MANY_STREAMS: Final = 10_000
 """With this many streams, the checks take longer than ``PATIENCE``."""
 
 
-class ProgressBoard(Progress):
+class ProgressBoard(CollectionProgress):
     """The current activities of a collection. Threads can update it, because an update is one dictionary operation."""
 
     def __init__(
@@ -46,7 +46,7 @@ class ProgressBoard(Progress):
         self._clock = clock
         self._began = clock()
         self._waiting: dict[tuple[str, str], float] = {}
-        self._files: dict[str, Read] = {}
+        self._files: dict[str, FileReadProgress] = {}
 
     def begins(self, who: str, what: str, seconds: float = 0.0) -> None:
         """Note what is waited for."""
@@ -55,7 +55,7 @@ class ProgressBoard(Progress):
     def counts(self, who: str, files: int, share: float) -> None:
         """Note how many files were read."""
         earlier = self._files.get(who)
-        self._files[who] = Read(files, share, earlier.since if earlier is not None else self._clock())
+        self._files[who] = FileReadProgress(files, share, earlier.since if earlier is not None else self._clock())
 
     def ends(self, who: str, what: str) -> None:
         """Note that it is waited for no more."""
@@ -68,9 +68,9 @@ class ProgressBoard(Progress):
 
     def lines(self, size: tuple[int, int], *, stopped: bool = False) -> tuple[str, ...]:
         """Return what there is to show."""
-        waiting: dict[str, list[Waiting]] = {}
+        waiting: dict[str, list[PendingActivity]] = {}
         for (who, what), until in list(self._waiting.items()):
-            waiting.setdefault(who, []).append(Waiting(what, until))
+            waiting.setdefault(who, []).append(PendingActivity(what, until))
         now = self._clock()
         results = sorted(map(self._redact, self._results.values()))
         return progress_lines(

@@ -13,7 +13,7 @@ from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.terminal.prose import print_notice, wrapped_prose
 
 
-def tell_waiting(
+def print_waiting(
     before: Report | None, now: Report, checks: Collection[Check], seconds_left: float, secrets: Secrets
 ) -> None:
     """Print what the run still waits for, if that has changed since the report ``before``."""
@@ -23,11 +23,11 @@ def tell_waiting(
         print_notice(wrapped_prose(sys.stderr, [secrets.redact(line)]))
 
 
-def tell_futile(report: Report) -> None:
+def print_futile_wait(report: Report) -> None:
     """Say why the wait ends before its time."""
     print_notice(futile_line(report))
 
 
-def tell_interrupted() -> None:
+def print_interrupted() -> None:
     """Say that the report that follows is not complete."""
     print_notice("symphony-doctor: interrupted; the report is incomplete")

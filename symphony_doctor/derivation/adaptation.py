@@ -10,8 +10,8 @@ from typing import Final
 from msgspec import Struct
 
 from symphony_doctor.derivation.own_settings import (
-    Kind,
-    Setting,
+    OptionKind,
+    SettingPaths,
     kind_of,
     settings_of_kind,
     source_of,
@@ -19,7 +19,7 @@ from symphony_doctor.derivation.own_settings import (
     with_sources,
 )
 from symphony_doctor.formats.nats.addresses import DEFAULT_CLIENT_PORT
-from symphony_doctor.formats.nats.edit import EditError, Path, replace_strings, spelled, strings_in
+from symphony_doctor.formats.nats.edit import EditError, Path, format_config_string, replace_strings, strings_in
 from symphony_doctor.model.listeners import LOOPBACK_HOSTS
 from symphony_doctor.model.names import format_address, is_address
 
@@ -29,7 +29,7 @@ _RENUMBERED_BLOCKS: Final = ((), ("websocket",))
 """The listeners that get a free port on a shared machine."""
 
 
-class Origin(Struct, frozen=True):
+class PeerTemplate(Struct, frozen=True):
     """The nats.config of a peer and its directory. ``others`` are the files of further nodes of its cluster.
 
     ``hosts`` are the hosts in the routes, by which the nodes of that cluster are reached.
@@ -41,7 +41,7 @@ class Origin(Struct, frozen=True):
     hosts: frozenset[str] = frozenset()
 
 
-class Destination(Struct, frozen=True):
+class AdaptedNode(Struct, frozen=True):
     """The node that gets a file. ``own`` is its present nats.config, if its own settings are kept."""
 
     name: str
@@ -67,7 +67,7 @@ def listen_host(host: str, node_host: str, *, otherwise: str = ALL_INTERFACES) -
 class Adaptation:
     """Rewrites the hosts, ports and paths in a peer's nats.config for another node. Values that differ already stay."""
 
-    def __init__(self, peer: Origin, node: Destination, file: str) -> None:
+    def __init__(self, peer: PeerTemplate, node: AdaptedNode, file: str) -> None:
         """Prepare the adaptation of the ``peer``'s nats.config for ``node``. ``file`` names it in errors."""
         self._peer = peer
         self._node = node
@@ -84,7 +84,7 @@ class Adaptation:
         if self._node.shares_machine:
             text = self._without_shared_ports(text)
         text = replace_strings(text, self._file, self._adapted_string)
-        for setting in settings_of_kind(Kind.ADVERTISED):
+        for setting in settings_of_kind(OptionKind.ADVERTISED):
             text = self._with_advertised(text, setting)
         return text
 
@@ -96,11 +96,11 @@ class Adaptation:
         The peer is the node from whose nats.config the ``text`` was copied. A port clashes if it still has the peer's
         value.
         """
-        for setting in settings_of_kind(Kind.MONITORING):
+        for setting in settings_of_kind(OptionKind.MONITORING):
             if self._is_taken_from_peer(text, setting):
                 # no values: this removes the setting
                 text = with_sources(text, self._file, setting, {})
-        for setting in settings_of_kind(Kind.LISTENER):
+        for setting in settings_of_kind(OptionKind.LISTENER):
             # a setting is a group of key paths, such as mqtt.port and mqtt.listen
             first_path, *_ = setting
             block = first_path[:-1]
@@ -109,7 +109,7 @@ class Adaptation:
                 raise EditError(f"{block[0]} listens on a port, which two nodes of one machine cannot share")
         return text
 
-    def _is_taken_from_peer(self, text: str, setting: Setting) -> bool:
+    def _is_taken_from_peer(self, text: str, setting: SettingPaths) -> bool:
         """Tell whether a setting has the peer's value, and has not worked on another machine before."""
         sources = sources_of(text, self._file, setting)
         if self._node.host and sources_of(self._node.own, self._file, setting):
@@ -119,31 +119,31 @@ class Adaptation:
     def _adapted_string(self, path: Path, value: str) -> str:
         """Return the node's value for a string of the file. Only the peer's listen addresses and paths change."""
         kind = kind_of(path)
-        if kind in {Kind.LISTENER, Kind.MONITORING}:
+        if kind in {OptionKind.LISTENER, OptionKind.MONITORING}:
             return self._adapted_listener(path, value, kind)
-        is_path_of_peer = kind in {Kind.PATH, Kind.WRITTEN_FILE} and value in self._values_of_kind(kind)
+        is_path_of_peer = kind in {OptionKind.PATH, OptionKind.WRITTEN_FILE} and value in self._values_of_kind(kind)
         if not is_path_of_peer:
             return value
         has_path_on_own_machine = self._node.host and (path, value) in strings_in(self._node.own, self._file)
         return value if has_path_on_own_machine else self._adapted_path(path, value, kind)
 
-    def _values_of_kind(self, kind: Kind | None) -> set[str]:
+    def _values_of_kind(self, kind: OptionKind | None) -> set[str]:
         return {value for path, value in self._peer_strings if kind_of(path) is kind}
 
-    def _adapted_listener(self, path: Path, value: str, kind: Kind | None) -> str:
+    def _adapted_listener(self, path: Path, value: str, kind: OptionKind | None) -> str:
         """Replace a host on which the peer listens by one that the node can bind. The port stays."""
         host, port = (value, None) if path[-1] == "host" else _split(value)
         peer_hosts = {peer_host for peer_host, _ in map(_split, self._values_of_kind(kind))}
         if host not in peer_hosts:
             return value
         # the monitoring port has no login, so it must not open to further networks
-        fallback_host = self._node.address if kind is Kind.MONITORING else ALL_INTERFACES
+        fallback_host = self._node.address if kind is OptionKind.MONITORING else ALL_INTERFACES
         node_host = listen_host(host, self._node.address, otherwise=fallback_host)
         if node_host == host:
             return value
         return node_host if port is None else format_address(node_host, port)
 
-    def _adapted_path(self, path: Path, value: str, kind: Kind | None) -> str:
+    def _adapted_path(self, path: Path, value: str, kind: OptionKind | None) -> str:
         """Return the node's counterpart of a file path ``value`` of the peer.
 
         The peer's directory becomes the node's, and so does its name, unless other nodes have the same path. A file
@@ -162,7 +162,7 @@ class Adaptation:
             return value
         renamed = self._with_node_name(value)
         is_same_file = renamed == value and self._node.shares_machine and posixpath.isabs(value)
-        if is_same_file and kind is Kind.WRITTEN_FILE:
+        if is_same_file and kind is OptionKind.WRITTEN_FILE:
             return posixpath.join(self._node.directory, posixpath.basename(value))
         return renamed
 
@@ -172,7 +172,7 @@ class Adaptation:
             return _replace_word(value, self._peer_name, self._node.name)
         return value
 
-    def _with_advertised(self, text: str, setting: Setting) -> str:
+    def _with_advertised(self, text: str, setting: SettingPaths) -> str:
         """Replace the peer's address in an advertise setting by the node's, or remove it if that is unknown."""
         for path, value in strings_in(text, self._file):
             is_value_of_peer = path in setting and any((key, value) in self._peer_strings for key in setting)
@@ -180,7 +180,7 @@ class Adaptation:
                 continue
             address = self._adapted_advertised_address(text, path, value)
             if address != value:
-                new_sources = {path: spelled(address)} if address else {}
+                new_sources = {path: format_config_string(address)} if address else {}
                 text = with_sources(text, self._file, setting, new_sources)
         return text
 

@@ -9,7 +9,7 @@ from msgspec import Struct
 
 from symphony_doctor.derivation.nats_model import settings_of
 from symphony_doctor.formats import json_places, symphony_config
-from symphony_doctor.formats.nats.salvage import parsed, readable_part
+from symphony_doctor.formats.nats.salvage import parse_without_includes, readable_part
 from symphony_doctor.formats.nats.settings import nats_settings
 from symphony_doctor.formats.position import FormatError
 from symphony_doctor.formats.secrets import harmless
@@ -62,7 +62,7 @@ def _nats_entries(text: str) -> Iterator[tuple[tuple[str, ...], _Entry]]:
         return (_JWT, True) if value.startswith("eyJ") else harmless.shown(rule, value, lambda _: _MASK, names=path)
 
     flaw = Flaw("", "")
-    masked = nats_settings(parsed(text, NATS), NATS, lambda _: flaw, lambda _: flaw, show).settings
+    masked = nats_settings(parse_without_includes(text, NATS), NATS, lambda _: flaw, lambda _: flaw, show).settings
     for plain, shown in zip(settings_of(text).settings, masked, strict=True):
         yield plain.path, _Entry(plain.shown, _key(shown.path), shown.shown)
 

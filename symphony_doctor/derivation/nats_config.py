@@ -11,18 +11,18 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from symphony_doctor.derivation.adaptation import Adaptation, Destination, Origin
-from symphony_doctor.derivation.own_settings import Kind, kind_of, settings_of_kind, sources_of, with_sources
+from symphony_doctor.derivation.adaptation import Adaptation, AdaptedNode, PeerTemplate
+from symphony_doctor.derivation.own_settings import OptionKind, kind_of, settings_of_kind, sources_of, with_sources
 from symphony_doctor.formats.nats.edit import (
     EditError,
     Path,
     append_source,
+    format_config_string,
     inline_variables,
     remove_key,
     set_source,
     set_value,
     source_at,
-    spelled,
 )
 from symphony_doctor.formats.position import FormatError
 from symphony_doctor.safety.preflight import NO_PLACEMENT_TAG
@@ -43,14 +43,14 @@ class NodeNetwork(Struct, frozen=True):
     websocket_port: int | None = None
 
 
-def joining_config(peer: Origin, node: Destination, network: NodeNetwork, file: str) -> str:
+def joining_config(peer: PeerTemplate, node: AdaptedNode, network: NodeNetwork, file: str) -> str:
     """Return a peer's nats.config, adapted to a node. Raises ``EditError`` or ``FormatError``."""
     peer = replace(peer, text=_inlined(peer.text, file), others=[_inlined(other, file) for other in peer.others])
     node = replace(node, own=_inlined(node.own, file))
     text = peer.text
     if name_variable(text, file) and not name_variable(node.own, file):
         # the unit of this node may not set the variable
-        text = set_source(text, file, _SERVER_NAME, spelled(network.server_name))
+        text = set_source(text, file, _SERVER_NAME, format_config_string(network.server_name))
     text = _with_own_settings(text, node.own, file)
     return Adaptation(peer, node, file).apply(clustered_config(text, network, file))
 
@@ -74,10 +74,10 @@ def _with_own_settings(text: str, own: str, file: str) -> str:
         text = append_source(text, "cluster", own_cluster_block)
         # the route credentials are those of its former cluster
         text = remove_key(text, file, (*_CLUSTER, "authorization"))
-    for setting in settings_of_kind(Kind.DESCRIPTION):
+    for setting in settings_of_kind(OptionKind.DESCRIPTION):
         text = with_sources(text, file, setting, {})  # without any source text, the setting is removed
     # all kinds of node-specific settings; a source is the text of a value as the node's file has it
-    for setting in ((_SERVER_NAME,), (_WEBSOCKET,), *settings_of_kind(*Kind)):
+    for setting in ((_SERVER_NAME,), (_WEBSOCKET,), *settings_of_kind(*OptionKind)):
         if sources := sources_of(own, file, setting):
             text = with_sources(text, file, setting, sources)
     return text
@@ -110,7 +110,7 @@ def without_tag(text: str, file: str) -> str:
     tags = source_at(text, file, ("server_tags",))
     if tags is None or NO_PLACEMENT_TAG not in tags:
         return text
-    inner = tags[1:-1].replace(spelled(NO_PLACEMENT_TAG), "").strip().strip(",").strip()
+    inner = tags[1:-1].replace(format_config_string(NO_PLACEMENT_TAG), "").strip().strip(",").strip()
     return (
         set_source(text, file, ("server_tags",), f"[ {inner} ]") if inner else remove_key(text, file, ("server_tags",))
     )
@@ -124,20 +124,21 @@ def _cluster_block(block: str | None, network: NodeNetwork, file: str) -> str:
     routes = _routes_list(network.routes)
     if block is None or block.strip("{} \t\r\n") == "":
         return (
-            f"{{\n  name: {spelled(network.cluster_name)}\n  listen: {spelled(network.route_listen)}\n"
+            f"{{\n  name: {format_config_string(network.cluster_name)}\n"
+            f"  listen: {format_config_string(network.route_listen)}\n"
             f"  routes: {routes}\n}}"
         )
     text = f"cluster {block}"  # as a whole file, so that it can be edited by key paths
     for key in ("host", "port"):  # `listen` replaces them
         text = remove_key(text, file, ("cluster", key))
     text = set_source(text, file, ("cluster", "routes"), routes)
-    text = set_source(text, file, ("cluster", "listen"), spelled(network.route_listen))
-    text = set_source(text, file, ("cluster", "name"), spelled(network.cluster_name))
+    text = set_source(text, file, ("cluster", "listen"), format_config_string(network.route_listen))
+    text = set_source(text, file, ("cluster", "name"), format_config_string(network.cluster_name))
     return source_at(text, file, ("cluster",)) or ""
 
 
 def _routes_list(urls: Iterable[str]) -> str:
-    lines = ",\n".join(f"    {spelled(url)}" for url in urls)
+    lines = ",\n".join(f"    {format_config_string(url)}" for url in urls)
     return f"[\n{lines}\n  ]" if lines else "[]"
 
 
@@ -146,4 +147,4 @@ def _with_port(text: str, file: str, block: tuple[str, ...], port: int) -> str:
     if listen is None:
         return set_source(text, file, (*block, "port"), str(port))
     host, colon, _ = listen.strip("\"'").rpartition(":")
-    return set_source(text, file, (*block, "listen"), spelled(f"{host}{colon}{port}"))
+    return set_source(text, file, (*block, "listen"), format_config_string(f"{host}{colon}{port}"))

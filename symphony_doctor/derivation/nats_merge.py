@@ -24,7 +24,7 @@ from symphony_doctor.formats.nats.edit import (
     set_source,
     source_at,
 )
-from symphony_doctor.formats.nats.salvage import parsed, readable_part
+from symphony_doctor.formats.nats.salvage import parse_without_includes, readable_part
 from symphony_doctor.model.configuration import NatsConfig
 from symphony_doctor.safety.file_damage import NATS, OF_ONE_MACHINE, is_set_otherwise
 from symphony_doctor.sources.node.startup import operators_of
@@ -110,7 +110,7 @@ class _Merger:
         """Tell whether the server knows a key. It ignores unknown ones only in the resolver and among the JWTs."""
         if path[0] in {"resolver", "resolver_preload"} and len(path) > 1:
             return False
-        lines = (problem.position.line for problem in problems(parsed(self.text, NATS)))
+        lines = (problem.position.line for problem in problems(parse_without_includes(self.text, NATS)))
         return all(key_on_line(self.text, NATS, line) != path for line in lines)
 
     def _complete_key(self, path: Path) -> None:
@@ -232,7 +232,7 @@ def _route_port(config: NatsConfig) -> int | None:
 
 def _problems_of(text: str) -> tuple[Problem, ...]:
     """Return what a server objects to in a file. An operator JWT in a further file is not judged."""
-    config = parsed(text, NATS)
+    config = parse_without_includes(text, NATS)
     return (*problems(config), *start_problems(config, operators_of(config, lambda _: None)))
 
 

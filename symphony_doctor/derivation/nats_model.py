@@ -9,13 +9,13 @@ from typing import Final
 
 from msgspec import Struct
 
-from symphony_doctor.derivation.adaptation import ALL_INTERFACES, Destination, Origin, listen_host
+from symphony_doctor.derivation.adaptation import ALL_INTERFACES, AdaptedNode, PeerTemplate, listen_host
 from symphony_doctor.derivation.nats_config import NodeNetwork, joining_config
 from symphony_doctor.derivation.own_settings import STORE_DIRS, with_sources
 from symphony_doctor.formats.nats.addresses import route_address
 from symphony_doctor.formats.nats.config import Array
-from symphony_doctor.formats.nats.edit import spelled, texts, value_at
-from symphony_doctor.formats.nats.salvage import parsed
+from symphony_doctor.formats.nats.edit import format_config_string, texts, value_at
+from symphony_doctor.formats.nats.salvage import parse_without_includes
 from symphony_doctor.formats.nats.settings import nats_settings
 from symphony_doctor.model.configuration import Listen, NatsConfig
 from symphony_doctor.model.identity import Flaw
@@ -37,7 +37,9 @@ class PeerFile(Struct, frozen=True):
 def settings_of(text: str) -> NatsConfig:
     """Return the settings of a nats.config with their plain values, secrets included. JWTs are not decoded."""
     flaw = Flaw("", "")
-    return nats_settings(parsed(text, NATS), NATS, lambda _: flaw, lambda _: flaw, lambda _, value, __: (value, False))
+    return nats_settings(
+        parse_without_includes(text, NATS), NATS, lambda _: flaw, lambda _: flaw, lambda _, value, __: (value, False)
+    )
 
 
 def model_config(step: DeriveConfiguration, directory: str, peers: Sequence[PeerFile]) -> str:
@@ -55,8 +57,8 @@ def model_config(step: DeriveConfiguration, directory: str, peers: Sequence[Peer
     network = _network_of(step, peers, node_host, route_port)
     # the rest is what `join` does: it rewrites the file of the origin, a peer, for the destination, this node
     peer_hosts = frozenset(map(_host_of, step.routes))
-    origin = Origin(source.text, source.directory, [peer.text for peer in peers[1:]], peer_hosts)
-    destination = Destination(
+    origin = PeerTemplate(source.text, source.directory, [peer.text for peer in peers[1:]], peer_hosts)
+    destination = AdaptedNode(
         step.server_name, directory, host=node_host, address=node_host, shares_machine=step.shares_machine
     )
     return _with_store(joining_config(origin, destination, network, NATS), step.store)
@@ -113,7 +115,7 @@ def _allocate_port(usual: Listen | None, former: int | None, taken: set[int]) ->
 
 def _route_prefix(text: str) -> str:
     """Return the scheme and the login with which the routes of a file begin."""
-    routes = value_at(parsed(text, NATS), ("cluster", "routes"))
+    routes = value_at(parse_without_includes(text, NATS), ("cluster", "routes"))
     urls = texts(routes) if isinstance(routes, Array) else ()
     found = _ROUTE_PREFIX.match(urls[0]) if urls else None
     return found[0] if found else "nats-route://"
@@ -123,7 +125,7 @@ def _with_store(text: str, store: str) -> str:
     block = settings_of(text).jetstream
     if not store or (block is not None and block.store_dir is not None and leads_to(block.store_dir.value, store)):
         return text
-    return with_sources(text, NATS, STORE_DIRS, {STORE_DIRS[0]: spelled(store)})
+    return with_sources(text, NATS, STORE_DIRS, {STORE_DIRS[0]: format_config_string(store)})
 
 
 def leads_to(store_dir: str, store: str) -> bool:

@@ -15,16 +15,16 @@ from urllib.parse import quote
 from msgspec import Struct
 from msgspec.structs import replace
 
-from symphony_doctor.derivation.adaptation import Destination, Origin, listen_host
+from symphony_doctor.derivation.adaptation import AdaptedNode, PeerTemplate, listen_host
 from symphony_doctor.derivation.nats_config import NodeNetwork, clustered_config, joining_config, name_variable
-from symphony_doctor.derivation.own_settings import STORE_DIRS, Kind, settings_of_kind, source_of, sources_of
+from symphony_doctor.derivation.own_settings import STORE_DIRS, OptionKind, settings_of_kind, source_of, sources_of
 from symphony_doctor.derivation.route_hosts import route_hosts
 from symphony_doctor.errors import InputError, UsageError
 from symphony_doctor.formats import json_places
 from symphony_doctor.formats.json_edit import JsonEditError, replace_value
 from symphony_doctor.formats.nats.addresses import DEFAULT_CLIENT_PORT, DEFAULT_ROUTE_PORT
 from symphony_doctor.formats.nats.config import parse
-from symphony_doctor.formats.nats.edit import EditError, source_at, spelled
+from symphony_doctor.formats.nats.edit import EditError, format_config_string, source_at
 from symphony_doctor.formats.nats.settings import nats_settings
 from symphony_doctor.formats.position import NOT_JSON, FormatError
 from symphony_doctor.model.configuration import Listen, NatsConfig, RouteAddress
@@ -54,7 +54,7 @@ _SSH_SERVER_FIELD: Final = 2
 """``$SSH_CONNECTION`` has the address and the port of the client, and then those of the server."""
 
 
-class NodeFiles(Struct, frozen=True):
+class NodeConfiguration(Struct, frozen=True):
     """The configuration files of a node and their parsed values; ``None`` for a file that does not exist."""
 
     shell: NodeShell
@@ -75,7 +75,7 @@ class NodeFiles(Struct, frozen=True):
         block = self.config.cluster if self.config else None
         return tuple(route.host for route in block.routes) if block else ()
 
-    def is_in_cluster_of(self, primary: NodeFiles) -> bool:
+    def is_in_cluster_of(self, primary: NodeConfiguration) -> bool:
         """Tell whether the node has routes, and the system account of the primary."""
         account = self.config.system_account if self.config else None
         account_of_primary = primary.config.system_account if primary.config else None
@@ -121,9 +121,9 @@ class NodeFiles(Struct, frozen=True):
 class PlannedNode(Struct, frozen=True):
     """A node in a join plan, with its files ``before`` and ``after`` the join."""
 
-    before: NodeFiles
+    before: NodeConfiguration
     network: NodeNetwork
-    after: NodeFiles
+    after: NodeConfiguration
     is_member: bool = False
     """the primary itself, or a server of its cluster: it keeps its identity and its store"""
     omitted: tuple[str, ...] = ()
@@ -147,7 +147,7 @@ class PlannedNode(Struct, frozen=True):
     def shown(self) -> tuple[str, ...]:
         """Return the settings that the join chooses, one line each for display, without identities or passwords."""
         paths = [("server_name",), ("port",), ("websocket", "port"), *STORE_DIRS, ("resolver", "dir")]
-        paths += chain.from_iterable(settings_of_kind(Kind.ADVERTISED))
+        paths += chain.from_iterable(settings_of_kind(OptionKind.ADVERTISED))
         lines = []
         for path in paths:
             # the value as it is written in the planned nats.config
@@ -168,7 +168,7 @@ class PlannedNode(Struct, frozen=True):
             yield self.shell.path(SYMPHONY), self.after.symphony
 
 
-async def read_nodes(shells: Sequence[NodeShell], addresses: Mapping[str, str]) -> tuple[NodeFiles, ...]:
+async def read_nodes(shells: Sequence[NodeShell], addresses: Mapping[str, str]) -> tuple[NodeConfiguration, ...]:
     """Read the configuration of all nodes, the primary first, and find the host by which routes reach each.
 
     ``addresses`` are the hosts that the user has specified, by node name. They outrank what the doctor finds.
@@ -197,7 +197,7 @@ async def read_nodes(shells: Sequence[NodeShell], addresses: Mapping[str, str]) 
     )
 
 
-def _hosts_of_containers(nodes: Sequence[NodeFiles]) -> dict[str, str]:
+def _hosts_of_containers(nodes: Sequence[NodeConfiguration]) -> dict[str, str]:
     """Return the host name for routes of each node that is a container with a network of its own, by node name."""
     hosts_in_routes = set(chain.from_iterable(node.hosts_in_routes for node in nodes))
     hosts: dict[str, str] = {}
@@ -207,20 +207,20 @@ def _hosts_of_containers(nodes: Sequence[NodeFiles]) -> dict[str, str]:
     return hosts
 
 
-def _hosts_in_existing_routes(nodes: Sequence[NodeFiles]) -> list[str]:
+def _hosts_in_existing_routes(nodes: Sequence[NodeConfiguration]) -> list[str]:
     """Return the hosts, except loopback, in the routes of the cluster that the first node belongs to."""
     hosts = chain.from_iterable(node.hosts_in_routes for node in nodes if node.is_in_cluster_of(nodes[0]))
     return [host for host in dict.fromkeys(hosts) if not _LOOPBACK.match(host)]
 
 
-async def _read_node(shell: NodeShell) -> NodeFiles:
+async def _read_node(shell: NodeShell) -> NodeConfiguration:
     """Read and parse both configuration files of a node. An empty nats.config counts as absent."""
     nats = await shell.read(shell.path(NATS))
     symphony = await shell.read(shell.path(SYMPHONY))
     text = _decoded(nats, shell) if nats and nats.strip() else None
     name = await _name_from_environment(shell) if text and name_variable(text, NATS) else ""
     config = read_config(text, f"{shell.name}: {shell.path(NATS)}", name) if text else None
-    return NodeFiles(shell, text, symphony, config, _ui_port(symphony, shell), await _machine_id(shell), "")
+    return NodeConfiguration(shell, text, symphony, config, _ui_port(symphony, shell), await _machine_id(shell), "")
 
 
 async def _name_from_environment(shell: NodeShell) -> str:
@@ -273,7 +273,7 @@ def read_config(text: str, file: str, server_name: str = "") -> NatsConfig:
     ``server_name`` is the value of the variable that names the server, if the file has one. JWTs and certificates are
     not read, and only the values of limits are kept for display.
     """
-    environment = {name_variable(text, file): spelled(server_name)} if server_name else {}
+    environment = {name_variable(text, file): format_config_string(server_name)} if server_name else {}
 
     def refuse_include(name: str) -> bytes:
         _, _, included = name.rpartition("/")
@@ -329,7 +329,7 @@ async def _ssh_connections(shells: Sequence[NodeShell]) -> dict[str, list[str]]:
 
 
 def plan_nodes(
-    nodes: Sequence[NodeFiles],
+    nodes: Sequence[NodeConfiguration],
     *,
     members: frozenset[str] = frozenset(),
     former: frozenset[str] = frozenset(),
@@ -362,7 +362,7 @@ def plan_nodes(
     member_configs = _configs_of_members(nodes[1:], names[1:], members)
     hosts_of_primary = {primary.address, _route_host(primary, networks[0], nodes)} - {""}
     # the primary's nats.config as the template for the other nodes, with what is needed to adapt it to them
-    origin = Origin(primary.nats, primary.shell.directory, member_configs, frozenset(hosts_of_primary))
+    origin = PeerTemplate(primary.nats, primary.shell.directory, member_configs, frozenset(hosts_of_primary))
     planned_nodes = []
     for index, (node, network) in enumerate(zip(nodes, networks, strict=True)):
         routes_to_others = (*route_urls[:index], *route_urls[index + 1 :])
@@ -372,7 +372,7 @@ def plan_nodes(
     return tuple(planned_nodes)
 
 
-def _configs_of_members(nodes: Sequence[NodeFiles], names: Sequence[str], members: frozenset[str]) -> list[str]:
+def _configs_of_members(nodes: Sequence[NodeConfiguration], names: Sequence[str], members: frozenset[str]) -> list[str]:
     """Return the nats.config of each node whose server name, given in ``names``, is among ``members``.
 
     These files show which values are common to the whole cluster, and which are specific to one node.
@@ -380,7 +380,7 @@ def _configs_of_members(nodes: Sequence[NodeFiles], names: Sequence[str], member
     return [node.nats for node, name in zip(nodes, names, strict=True) if node.nats and name in members]
 
 
-def _route_urls(nodes: Sequence[NodeFiles], networks: Sequence[NodeNetwork]) -> list[str]:
+def _route_urls(nodes: Sequence[NodeConfiguration], networks: Sequence[NodeNetwork]) -> list[str]:
     """Return the URL of the route to each node, with the scheme and the login that the primary's file uses."""
     primary = nodes[0]
     login = _route_login(primary)
@@ -395,7 +395,13 @@ def _route_urls(nodes: Sequence[NodeFiles], networks: Sequence[NodeNetwork]) -> 
 
 
 def _plan_node(
-    node: NodeFiles, primary: NodeFiles, origin: Origin, network: NodeNetwork, ports: _PortAllocator, *, is_member: bool
+    node: NodeConfiguration,
+    primary: NodeConfiguration,
+    origin: PeerTemplate,
+    network: NodeNetwork,
+    ports: _PortAllocator,
+    *,
+    is_member: bool,
 ) -> PlannedNode:
     """Compose both files of one node. Raise ``InputError`` if its nats.config cannot be edited safely.
 
@@ -433,10 +439,12 @@ def _count_routes(config: NatsConfig) -> int:
     return len(config.cluster.routes) if config.cluster else 0
 
 
-def _destination(node: NodeFiles, primary: NodeFiles, network: NodeNetwork, ports: _PortAllocator) -> Destination:
+def _destination(
+    node: NodeConfiguration, primary: NodeConfiguration, network: NodeNetwork, ports: _PortAllocator
+) -> AdaptedNode:
     """Describe a node that gets the primary's nats.config. On the primary's machine, it keeps the primary's hosts."""
     is_on_other_machine = node.machine != primary.machine
-    return Destination(
+    return AdaptedNode(
         name=network.server_name,
         directory=node.shell.directory,
         host=node.route_host if is_on_other_machine else "",
@@ -448,7 +456,7 @@ def _destination(node: NodeFiles, primary: NodeFiles, network: NodeNetwork, port
 
 def _omitted_keys(primary: str, text: str, file: str) -> Iterator[str]:
     """Yield the keys of the primary that a new nats.config lacks, because they name the primary's machine."""
-    for setting in settings_of_kind(Kind.ADVERTISED, Kind.DESCRIPTION, Kind.MONITORING):
+    for setting in settings_of_kind(OptionKind.ADVERTISED, OptionKind.DESCRIPTION, OptionKind.MONITORING):
         if not sources_of(text, file, setting):
             yield from map(".".join, sources_of(primary, file, setting))
 
@@ -463,7 +471,9 @@ def _has_routes_already(old: NatsConfig, new: NatsConfig) -> bool:
     return is_complete and old_routes == new_routes
 
 
-def _choose_server_names(nodes: Sequence[NodeFiles], members: frozenset[str], former: frozenset[str]) -> list[str]:
+def _choose_server_names(
+    nodes: Sequence[NodeConfiguration], members: frozenset[str], former: frozenset[str]
+) -> list[str]:
     """Choose a unique server name for each node, in the order of the nodes.
 
     A node keeps the name in its nats.config, unless an earlier node has it or the node gives it up. Otherwise it gets
@@ -484,13 +494,13 @@ def _choose_server_names(nodes: Sequence[NodeFiles], members: frozenset[str], fo
     return chosen_names
 
 
-def _gives_up_name(node: NodeFiles, lost_names: frozenset[str]) -> bool:
+def _gives_up_name(node: NodeConfiguration, lost_names: frozenset[str]) -> bool:
     """Tell whether a node's nats.config has the name of a lost member, and --node gives the node another name."""
     given_name = node.shell.place.name
     return node.server_name in lost_names and given_name is not None and given_name != node.server_name
 
 
-def _candidate_names(node: NodeFiles, position: int, former: frozenset[str]) -> list[str]:
+def _candidate_names(node: NodeConfiguration, position: int, former: frozenset[str]) -> list[str]:
     """Return the server names that a node could get, best first.
 
     These are the name that --node gives it, the name of its host or directory, and nodeN, counted from its
@@ -502,13 +512,13 @@ def _candidate_names(node: NodeFiles, position: int, former: frozenset[str]) -> 
     return [name for name in (node.shell.place.name, usable_label, *numbered_names) if name]
 
 
-def _host_or_directory_name(node: NodeFiles) -> str:
+def _host_or_directory_name(node: NodeConfiguration) -> str:
     """Return the name of a node's host without its domain, or that of its directory on this machine."""
     place = node.shell.place
     return place.host.host.partition(".")[0] if place.host else place.directory.name
 
 
-def _assign_given_names(nodes: Sequence[NodeFiles], names: Sequence[str]) -> list[str]:
+def _assign_given_names(nodes: Sequence[NodeConfiguration], names: Sequence[str]) -> list[str]:
     """Return the server names of all nodes: the primary keeps its own, and each other node gets one of ``names``.
 
     A node gets the name that it has in its nats.config, else from --node, else as its host. The rest go in order.
@@ -534,7 +544,7 @@ def _assign_given_names(nodes: Sequence[NodeFiles], names: Sequence[str]) -> lis
 class _PortAllocator:
     """The port allocation on each machine. If two nodes want the same port, the later one gets the next free port."""
 
-    def __init__(self, nodes: Sequence[NodeFiles]) -> None:
+    def __init__(self, nodes: Sequence[NodeConfiguration]) -> None:
         self._allocated: dict[str, set[int]] = {}
         self._machines = [node.machine for node in nodes]
         self._configured_ports_by_machine: dict[str, set[int]] = {}
@@ -544,7 +554,7 @@ class _PortAllocator:
         local_nodes = [node for node in nodes if node.shell.place.host is None and not _container_names(node.shell)]
         self._local_machines = {_this_machine(), *(node.machine for node in local_nodes)}
 
-    def take(self, node: NodeFiles, preferred: int | None, usual: int) -> int:
+    def take(self, node: NodeConfiguration, preferred: int | None, usual: int) -> int:
         """Allocate the ``preferred`` port, or the next free one. Without a preference, search from ``usual``."""
         allocated = self._allocated.setdefault(node.machine, set())
         if preferred is not None and preferred not in allocated:
@@ -561,21 +571,21 @@ class _PortAllocator:
             return False
         return machine not in self._local_machines or _is_free(port)
 
-    def are_shared(self, node: NodeFiles) -> bool:
+    def are_shared(self, node: NodeConfiguration) -> bool:
         """Tell whether there are several nodes on the machine of a node."""
         return self._machines.count(node.machine) > 1
 
-    def ui(self, node: NodeFiles) -> int | None:
+    def ui(self, node: NodeConfiguration) -> int | None:
         """Return the UI port of a node."""
         return self._ui_ports.get(node.shell.place.identity)
 
-    def take_ui(self, node: NodeFiles, usual: int | None) -> None:
+    def take_ui(self, node: NodeConfiguration, usual: int | None) -> None:
         """Allocate the UI port of a node. If the primary sets none, Symphony's default stays."""
         if usual is not None:
             self._ui_ports[node.shell.place.identity] = self.take(node, node.ui_port, usual)
 
 
-def _configured_ports(node: NodeFiles) -> Iterator[int]:
+def _configured_ports(node: NodeConfiguration) -> Iterator[int]:
     """Yield the client, WebSocket, route and UI ports that the present files of a node set."""
     if node.config:
         listeners = (node.config.client, node.config.websocket, _route_listener(node))
@@ -584,15 +594,15 @@ def _configured_ports(node: NodeFiles) -> Iterator[int]:
         yield node.ui_port
 
 
-def _client_listener(node: NodeFiles) -> Listen | None:
+def _client_listener(node: NodeConfiguration) -> Listen | None:
     return node.config.client if node.config else None
 
 
-def _websocket_listener(node: NodeFiles) -> Listen | None:
+def _websocket_listener(node: NodeConfiguration) -> Listen | None:
     return node.config.websocket if node.config else None
 
 
-def _route_listener(node: NodeFiles) -> Listen | None:
+def _route_listener(node: NodeConfiguration) -> Listen | None:
     return node.config.cluster.listen if node.config and node.config.cluster else None
 
 
@@ -610,7 +620,9 @@ def _is_free(port: int) -> bool:
     return True
 
 
-def _plan_network(node: NodeFiles, name: str, nodes: Sequence[NodeFiles], ports: _PortAllocator) -> NodeNetwork:
+def _plan_network(
+    node: NodeConfiguration, name: str, nodes: Sequence[NodeConfiguration], ports: _PortAllocator
+) -> NodeNetwork:
     """Allocate the ports of a node, and return its names and addresses, but no routes yet.
 
     A node keeps each port that it has, unless an earlier node on its machine has taken it. A port that it lacks is that
@@ -650,7 +662,7 @@ def _plan_network(node: NodeFiles, name: str, nodes: Sequence[NodeFiles], ports:
     )
 
 
-def _route_listen_host(node: NodeFiles, nodes: Sequence[NodeFiles]) -> str:
+def _route_listen_host(node: NodeConfiguration, nodes: Sequence[NodeConfiguration]) -> str:
     """Return the host on which a node will listen for routes: the one that it has, or else all interfaces.
 
     If all nodes share a machine, a node without a route port uses the host of its client port.
@@ -667,12 +679,12 @@ def _route_listen_host(node: NodeFiles, nodes: Sequence[NodeFiles]) -> str:
     return host
 
 
-def _listens_for_routes_on(node: NodeFiles, host: str) -> bool:
+def _listens_for_routes_on(node: NodeConfiguration, host: str) -> bool:
     listen = _route_listener(node)
     return listen is not None and listen.host == host
 
 
-def _cluster_name(nodes: Sequence[NodeFiles]) -> str:
+def _cluster_name(nodes: Sequence[NodeConfiguration]) -> str:
     """Return the first cluster name that any node has, or else the default."""
     for node in nodes:
         if node.config and node.config.cluster and node.config.cluster.name:
@@ -680,7 +692,7 @@ def _cluster_name(nodes: Sequence[NodeFiles]) -> str:
     return CLUSTER
 
 
-def _expected_port(node: NodeFiles, nodes: Sequence[NodeFiles]) -> int | None:
+def _expected_port(node: NodeConfiguration, nodes: Sequence[NodeConfiguration]) -> int | None:
     """Return the route port at which the other nodes expect a node, if all share a machine; else ``None``.
 
     That is the only port in their routes on which none of them listens.
@@ -698,7 +710,7 @@ def _expected_port(node: NodeFiles, nodes: Sequence[NodeFiles]) -> int | None:
     return unserved_ports.pop() if len(unserved_ports) == 1 else None
 
 
-def _route_host(node: NodeFiles, network: NodeNetwork, nodes: Sequence[NodeFiles]) -> str:
+def _route_host(node: NodeConfiguration, network: NodeNetwork, nodes: Sequence[NodeConfiguration]) -> str:
     """Return the host that the routes to a node must name."""
     if node.address:
         # `route_host` is the same host, spelled as in the routes of the primary's cluster
@@ -707,7 +719,9 @@ def _route_host(node: NodeFiles, network: NodeNetwork, nodes: Sequence[NodeFiles
     return _route_host_on_shared_machine(node, network, nodes)
 
 
-def _route_host_on_shared_machine(node: NodeFiles, network: NodeNetwork, nodes: Sequence[NodeFiles]) -> str:
+def _route_host_on_shared_machine(
+    node: NodeConfiguration, network: NodeNetwork, nodes: Sequence[NodeConfiguration]
+) -> str:
     """Return the host for the routes to a node that shares its machine with all other nodes.
 
     That is the host that the node advertises, else the one in the other nodes' present routes to its port, else the
@@ -728,7 +742,7 @@ def _without_port(address: str) -> str:
     return host.strip("[]")
 
 
-def _routes_to(node: NodeFiles, network: NodeNetwork) -> list[RouteAddress]:
+def _routes_to(node: NodeConfiguration, network: NodeNetwork) -> list[RouteAddress]:
     port = int(network.route_listen.rpartition(":")[2])
     block = node.config.cluster if node.config else None
     return [route for route in block.routes if route.port == port] if block else []
@@ -738,7 +752,7 @@ def _bracketed(host: str) -> str:
     return f"[{host}]" if ":" in host and not host.startswith("[") else host
 
 
-def _route_login(primary: NodeFiles) -> str:
+def _route_login(primary: NodeConfiguration) -> str:
     """Return the primary's route credentials as the ``user:password@`` part of a URL; empty if it requires none.
 
     Raise ``UsageError`` if the file does not have them in plain text, as with a bcrypt hash.

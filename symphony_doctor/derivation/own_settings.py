@@ -13,7 +13,7 @@ from typing import Final
 from symphony_doctor.formats.nats.edit import Path, keys_in, remove_key, set_source, source_at, strings_in
 
 
-class Kind(Enum):
+class OptionKind(Enum):
     """What an option says about its machine."""
 
     LISTENER = auto()
@@ -36,50 +36,50 @@ STORE_DIRS: Final = (("jetstream", "store_dir"), ("store_dir",))
 """The two places of one setting. The server refuses a file that has both."""
 
 _TABLE: Final = {
-    Kind.LISTENER: (
+    OptionKind.LISTENER: (
         "listen host port",
         "websocket.listen websocket.host websocket.port",
         "leafnodes.listen leafnodes.host leafnodes.port",
         "gateway.listen gateway.host gateway.port",
         "mqtt.listen mqtt.host mqtt.port",
     ),
-    Kind.MONITORING: ("http https http_port https_port", "prof_port"),
-    Kind.ADVERTISED: (
+    OptionKind.MONITORING: ("http https http_port https_port", "prof_port"),
+    OptionKind.ADVERTISED: (
         "client_advertise",
         "cluster.advertise cluster.cluster_advertise",
         "websocket.advertise",
         "leafnodes.advertise leafnodes.leafnode_advertise",
         "gateway.advertise",
     ),
-    Kind.DESCRIPTION: ("server_tags", "server_metadata"),
-    Kind.WRITTEN_FILE: ("logfile", "pid_file"),
-    Kind.PATH: (
+    OptionKind.DESCRIPTION: ("server_tags", "server_metadata"),
+    OptionKind.WRITTEN_FILE: ("logfile", "pid_file"),
+    OptionKind.PATH: (
         "jetstream.store_dir store_dir", "resolver.dir", "ports_file_dir", "ocsp_cache.local_store",
         "jetstream.tpm.keys_file",
         "tls", "cluster.tls", "websocket.tls", "leafnodes.tls", "gateway.tls", "mqtt.tls", "resolver_tls",
     ),
-    Kind.LIMIT: ("jetstream.max_mem", "jetstream.max_file"),
+    OptionKind.LIMIT: ("jetstream.max_mem", "jetstream.max_file"),
 }  # fmt: skip
 """Each text is one setting. Its keys are parts or alternatives, so a node takes all of them from one file."""
 
 _READ_FILES: Final = frozenset({"cert_file", "key_file", "ca_file", "creds", "credentials"})
 """Keys that name a file which the server reads at its start. They also occur in lists, such as leafnodes.remotes."""
 
-Setting = tuple[Path, ...]
+SettingPaths = tuple[Path, ...]
 
 
-def settings_of_kind(*kinds: Kind) -> Iterator[Setting]:
+def settings_of_kind(*kinds: OptionKind) -> Iterator[SettingPaths]:
     """Yield the key paths of each setting of some kinds."""
     for kind in kinds:
         for keys in _TABLE[kind]:
             yield tuple(tuple(key.split(".")) for key in keys.split())
 
 
-def kind_of(path: Path) -> Kind | None:
+def kind_of(path: Path) -> OptionKind | None:
     """Return the kind of the option at a key path; ``None`` if it is the same on all nodes."""
     if names_read_file(path):
-        return Kind.PATH
-    for kind in Kind:
+        return OptionKind.PATH
+    for kind in OptionKind:
         if any(path in setting for setting in settings_of_kind(kind)):
             return kind
     return None
@@ -100,12 +100,12 @@ def source_of(text: str, file: str, path: Path) -> str | None:
     return source_at(text, file, path) if _has_block(text, file, path[:-1]) else None
 
 
-def sources_of(text: str, file: str, setting: Setting) -> dict[Path, str]:
+def sources_of(text: str, file: str, setting: SettingPaths) -> dict[Path, str]:
     """Return the keys of a setting that a file has, with their values as they are written."""
     return {path: source for path in setting if (source := source_of(text, file, path)) is not None}
 
 
-def with_sources(text: str, file: str, setting: Setting, sources: dict[Path, str]) -> str:
+def with_sources(text: str, file: str, setting: SettingPaths, sources: dict[Path, str]) -> str:
     """Replace all keys of a setting in a nats.config by ``sources``, which are values as they must be written.
 
     A key whose block the file lacks is left out. A plain ``jetstream: enabled`` first becomes a block.

@@ -23,7 +23,7 @@ from symphony_doctor.operations.shell import NodeShell
 from symphony_doctor.safety.file_damage import NATS, tls_protections
 
 
-class NodeReader(Protocol):
+class RebuildReader(Protocol):
     """Read access to the files of one node."""
 
     def path(self, relative: str) -> str:
@@ -51,7 +51,7 @@ class DerivedFile(Struct, frozen=True):
         return f"DerivedFile({self.path!r})"
 
 
-async def derive_files(step: DeriveConfiguration, reader_of: Callable[[str], NodeReader]) -> list[DerivedFile]:
+async def derive_files(step: DeriveConfiguration, reader_of: Callable[[str], RebuildReader]) -> list[DerivedFile]:
     """Return the new content of each damaged file of a node, and the TLS files that it needs from its peers.
 
     ``reader_of`` gives access to a node by its name. A file that would not change is left out. Raise ``RepairRefused``
@@ -83,7 +83,7 @@ async def derive_files(step: DeriveConfiguration, reader_of: Callable[[str], Nod
     return changed_files
 
 
-async def _without_moved_store(step: DeriveConfiguration, node: NodeReader) -> DeriveConfiguration:
+async def _without_moved_store(step: DeriveConfiguration, node: RebuildReader) -> DeriveConfiguration:
     """Return the step with an empty (unknown) store path, if the node no longer has a store at that path.
 
     The path was taken from the server's log, and the store may have been moved since that line was written.
@@ -103,7 +103,7 @@ def derived_text(
     return mended_settings(own, texts, shares_machine=step.shares_machine, keeps_port=not damaged.faulty_lines)
 
 
-async def _peer_file(peer: NodeReader, name: str, file: str) -> PeerFile:
+async def _peer_file(peer: RebuildReader, name: str, file: str) -> PeerFile:
     raw = await peer.read(peer.path(file))
     if not raw:
         raise RepairRefused(f"{file} of {name} is gone or empty now")
@@ -123,7 +123,7 @@ def _refuse_weaker_tls(step: DeriveConfiguration, own: str, derived: str) -> Non
 
 
 async def _tls_copies(
-    step: DeriveConfiguration, derived: str | None, reader_of: Callable[[str], NodeReader]
+    step: DeriveConfiguration, derived: str | None, reader_of: Callable[[str], RebuildReader]
 ) -> list[FileCopy]:
     """Return the TLS files that the node needs for its ``derived`` nats.config, or else for its present one."""
 

@@ -21,7 +21,7 @@ Resolved = Mapping[str, frozenset[str]]
 """The addresses of host names, as one machine resolves them."""
 
 
-class Machine(Struct, frozen=True):
+class RouteMachine(Struct, frozen=True):
     """The names and the IP addresses of a node's machine."""
 
     names: tuple[str, ...]
@@ -47,7 +47,7 @@ async def route_hosts(shells: Sequence[NodeShell], reached: Sequence[str], writt
     return hosts
 
 
-def choose_host(machine: Machine, written: Sequence[str], views: Sequence[Resolved]) -> str:
+def choose_host(machine: RouteMachine, written: Sequence[str], views: Sequence[Resolved]) -> str:
     """Return the host by which routes should name a machine, or an empty string if none is known to work.
 
     ``written`` are the hosts in the existing routes. If one of them already means the machine, it stays. Otherwise, a
@@ -67,13 +67,13 @@ def choose_host(machine: Machine, written: Sequence[str], views: Sequence[Resolv
     return ""
 
 
-def _may_mean_machine(host: str, machine: Machine, views: Sequence[Resolved]) -> bool:
+def _may_mean_machine(host: str, machine: RouteMachine, views: Sequence[Resolved]) -> bool:
     """Tell whether a host is an address or a name of the machine, or some other node resolves it to the machine."""
     is_own = host in machine.addresses or host in machine.names
     return is_own or any(_resolves_to(host, machine, resolved) for resolved in views)
 
 
-def _resolves_to(host: str, machine: Machine, resolved: Resolved) -> bool:
+def _resolves_to(host: str, machine: RouteMachine, resolved: Resolved) -> bool:
     """Tell whether one node, whose lookups are in ``resolved``, resolves a host to an address of the machine."""
     return not resolved.get(host, frozenset()).isdisjoint(machine.addresses)
 
@@ -91,15 +91,15 @@ async def resolve(shell: NodeShell, hosts: Collection[str]) -> Resolved:
     return {row[0]: frozenset(row[1:]) for row in rows if row}
 
 
-async def _read_machine(shell: NodeShell, reached: str) -> Machine:
+async def _read_machine(shell: NodeShell, reached: str) -> RouteMachine:
     output = await shell.run(_DESCRIBE, what="read its names and addresses")
     words = [shell.place.host.host if shell.place.host else "", reached, *output.decode("utf-8", "replace").split()]
     hosts = list(dict.fromkeys(filter(None, words)))
     names = tuple(host for host in hosts if not _is_address(host))
-    return Machine(names, tuple(filter(_is_address, hosts)))
+    return RouteMachine(names, tuple(filter(_is_address, hosts)))
 
 
-def _names_like(machine: Machine, written: Sequence[str]) -> Iterator[str]:
+def _names_like(machine: RouteMachine, written: Sequence[str]) -> Iterator[str]:
     """Yield the possible names of a machine, first those in the domains of the ``written`` hosts."""
     for host in written:
         if not _is_address(host):

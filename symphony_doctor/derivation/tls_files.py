@@ -12,7 +12,7 @@ from msgspec import Struct
 
 from symphony_doctor.derivation.nats_model import settings_of
 from symphony_doctor.derivation.own_settings import read_files
-from symphony_doctor.formats.nats.salvage import parsed
+from symphony_doctor.formats.nats.salvage import parse_without_includes
 from symphony_doctor.formats.position import FormatError
 from symphony_doctor.formats.tls_files import RawFile, named_files, parse_tls_files
 from symphony_doctor.model.action import RepairRefused
@@ -167,7 +167,7 @@ async def _may_replace(shell: NodeShell, path: str, paths_of_peers: Sequence[str
 async def _read_node(node: ConfiguredNode) -> TlsNode | None:
     """Read the TLS files of a node's client port. Return ``None`` if it has none, or its nats.config is invalid."""
     try:
-        config = parsed(node.config, "nats.config")
+        config = parse_without_includes(node.config, "nats.config")
     except FormatError:
         return None
     files = {}

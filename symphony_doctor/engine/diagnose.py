@@ -11,23 +11,23 @@ from symphony_doctor.engine.expiry import certificate_expiries, jwt_expiries
 from symphony_doctor.engine.explain import explain
 from symphony_doctor.engine.fallback import without_explained
 from symphony_doctor.engine.ineffective import Ineffective, with_earlier_attempts
-from symphony_doctor.engine.lasting import run_lasting
+from symphony_doctor.engine.lasting import run_and_confirm
 from symphony_doctor.engine.mute import mute
 from symphony_doctor.engine.overview import overview_of
 from symphony_doctor.engine.pending_edits import with_pending_edits
 from symphony_doctor.engine.rebuilds import with_rebuilds
-from symphony_doctor.engine.run import DEADLINE, Outcome
+from symphony_doctor.engine.run import DEADLINE, CheckOutcome
 from symphony_doctor.engine.safeguard import safeguard
 from symphony_doctor.engine.shared_files import merge_shared_files, name_shared_files
 from symphony_doctor.engine.timeouts import timeouts_of
 from symphony_doctor.engine.waits import with_waits
 from symphony_doctor.model.check import Check
 from symphony_doctor.model.cluster import Cluster, Kind, Node
-from symphony_doctor.model.evidence import Missing, Reason, Seen, State
+from symphony_doctor.model.evidence import EvidenceState, Missing, Reason, Seen
 from symphony_doctor.model.judging import DEFAULT_JUDGING, Judging
 from symphony_doctor.model.lookup import account_name
 from symphony_doctor.model.report import CheckResult, CustomThreshold, NodeCoverage, Report, ReportedFinding
-from symphony_doctor.steps.render import Renderer
+from symphony_doctor.steps.render import RemedyRenderer
 from symphony_doctor.steps.shared_restart import share_restart
 from symphony_doctor.steps.surroundings import Surroundings
 
@@ -43,7 +43,7 @@ _SOURCES: tuple[tuple[str, tuple[Kind, ...]], ...] = (
     ("http", (Kind.UI,)),
 )
 
-_NOT_FAILURES = frozenset({State.NOT_ASKED, State.ABSENT})
+_NOT_FAILURES = frozenset({EvidenceState.NOT_ASKED, EvidenceState.ABSENT})
 """The states of missing evidence that the doctor did not try to read, or that does not exist."""
 
 
@@ -64,14 +64,14 @@ def diagnose(
     ``ineffective`` lists the remedies that `fix` has applied in vain.
     """
     # where a check requires it, a finding counts only if it persists between the samples
-    outcomes = run_lasting(checks, cluster, deadline=deadline, parameters=judging.parameters)
+    outcomes = run_and_confirm(checks, cluster, deadline=deadline, parameters=judging.parameters)
     return report_of(
         outcomes, cluster, problems=problems, judging=judging, surroundings=surroundings, ineffective=ineffective
     )
 
 
 def report_of(
-    outcomes: Sequence[Outcome],
+    outcomes: Sequence[CheckOutcome],
     cluster: Cluster,
     *,
     later: Cluster | None = None,
@@ -121,11 +121,11 @@ def report_of(
     # findings that need the same restart share it
     report = share_restart(report)
     report = replace(report, findings=with_pending_edits(report.findings, cluster))
-    return _with_rendered_remedies(report, Renderer(cluster, surroundings))
+    return _with_rendered_remedies(report, RemedyRenderer(cluster, surroundings))
 
 
 def _findings_with_safe_remedies(
-    outcomes: Sequence[Outcome], cluster: Cluster, later: Cluster | None
+    outcomes: Sequence[CheckOutcome], cluster: Cluster, later: Cluster | None
 ) -> tuple[ReportedFinding, ...]:
     """Return all findings grouped by cause, with only such remedies as are safe in the newest sample."""
     newest_sample = cluster if later is None else later
@@ -135,7 +135,7 @@ def _findings_with_safe_remedies(
     return safeguard(name_shared_files(findings, cluster), newest_sample, codes_protecting_data, codes_repairing_start)
 
 
-def _with_rendered_remedies(report: Report, renderer: Renderer) -> Report:
+def _with_rendered_remedies(report: Report, renderer: RemedyRenderer) -> Report:
     """Turn the steps of all remedies into shell commands, also those of muted findings."""
 
     def render(findings: Iterable[ReportedFinding]) -> tuple[ReportedFinding, ...]:

@@ -14,7 +14,7 @@ from typing import TypeAlias
 
 from msgspec.structs import replace
 
-from symphony_doctor.engine.run import Outcome
+from symphony_doctor.engine.run import CheckOutcome
 from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.model.check import Because, Check, Same
 from symphony_doctor.model.cluster import Kind
@@ -31,7 +31,7 @@ _MatchKey: TypeAlias = tuple[Subject | None, str | None, str | None]
 """What two findings must share: subject, account, node; ``None`` where it does not matter."""
 
 
-def explain(outcomes: Iterable[Outcome]) -> tuple[ReportedFinding, ...]:
+def explain(outcomes: Iterable[CheckOutcome]) -> tuple[ReportedFinding, ...]:
     """Return all findings with their IDs and causes. Each root cause is followed by what it explains, worst first."""
     all_outcomes = tuple(outcomes)
     checks = {outcome.check.code: outcome.check for outcome in all_outcomes}
@@ -225,7 +225,7 @@ def _digest(*parts: str) -> str:
     return hashlib.sha256("\x1f".join(parts).encode("utf-8", "surrogatepass")).hexdigest()
 
 
-def _reported_findings(outcomes: tuple[Outcome, ...]) -> Iterator[ReportedFinding]:
+def _reported_findings(outcomes: tuple[CheckOutcome, ...]) -> Iterator[ReportedFinding]:
     """Yield each distinct finding with its ID and with the properties of its check, but without a cause yet."""
     for outcome in outcomes:
         code = outcome.check.code

@@ -6,13 +6,13 @@ from collections.abc import Iterator, Sequence
 from itertools import chain
 
 from symphony_doctor.engine.explain import explain
-from symphony_doctor.engine.run import Outcome
+from symphony_doctor.engine.run import CheckOutcome
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.finding import Finding, Severity, Subject
 from symphony_doctor.model.report import ReportedFinding
 
 
-def without_explained(outcomes: Sequence[Outcome], cluster: Cluster) -> Sequence[Outcome]:
+def without_explained(outcomes: Sequence[CheckOutcome], cluster: Cluster) -> Sequence[CheckOutcome]:
     """Drop the findings of catch-all checks (``is_fallback``) that have a cause, or whose object has another finding.
 
     As related findings they would come and go with the timing of a log, and each would be new in a baseline.
@@ -31,7 +31,7 @@ def without_explained(outcomes: Sequence[Outcome], cluster: Cluster) -> Sequence
     return tuple(filtered_outcomes)
 
 
-def _redundant_findings(outcomes: Sequence[Outcome]) -> set[tuple[str, Finding]]:
+def _redundant_findings(outcomes: Sequence[CheckOutcome]) -> set[tuple[str, Finding]]:
     """Return the findings of catch-all checks that add nothing, each with the code of its check.
 
     A finding adds nothing if it has a cause, or if a warning or error of a specific check is about the same stream or

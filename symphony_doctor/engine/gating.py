@@ -17,7 +17,7 @@ from symphony_doctor.model.action import PROCEDURE
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Operation, doctor_command, repair_advice
 from symphony_doctor.model.evidence import Seen
-from symphony_doctor.model.finding import Blocker, Remedy, Risk, with_blocker, withheld
+from symphony_doctor.model.finding import Blocker, Remedy, Risk, with_blocker, without_steps
 from symphony_doctor.model.pod_failures import pod_failing_in_rollout
 from symphony_doctor.model.stateful_sets import namespace_of
 from symphony_doctor.model.steps import (
@@ -34,22 +34,27 @@ from symphony_doctor.model.steps import (
 )
 from symphony_doctor.model.words import capitalised, join_names, statements
 from symphony_doctor.safety.dropped_settings import dropped_settings
-from symphony_doctor.safety.gate import Gate, Ground, Objection, causes_of
+from symphony_doctor.safety.gate import Gate, GateRefusal, RefusalKind, causes_of
 from symphony_doctor.safety.next_start import cannot_start
-from symphony_doctor.safety.only_copies import Holdings, OnlyCopy
+from symphony_doctor.safety.only_copies import DataPlacement, OnlyCopy
 from symphony_doctor.safety.prediction import PossibleLoss
-from symphony_doctor.safety.refusal import danger_words
+from symphony_doctor.safety.refusal import describe_risk
 from symphony_doctor.safety.rejoining import expired_peers
 from symphony_doctor.safety.rollouts import with_rollout_after_starts
 from symphony_doctor.safety.stopping import shared_stores
 from symphony_doctor.steps.shared_restart import without_restart
 
-COMING_BACK: Final = frozenset({Ground.CONFIGURATION, Ground.CERTIFICATE})
+COMING_BACK: Final = frozenset({RefusalKind.CONFIGURATION, RefusalKind.CERTIFICATE})
 """The grounds on which the gate expects that a stopped node cannot start or rejoin."""
 
 _STOPS: Final = frozenset({Operation.STOP, Operation.RESTART})
-_FORBIDDING_IN_OUTAGE: Final = COMING_BACK | {Ground.EDIT}
-_FORBIDDING: Final = _FORBIDDING_IN_OUTAGE | {Ground.QUORUM, Ground.MEMORY, Ground.VOLUME, Ground.LOADING}
+_FORBIDDING_IN_OUTAGE: Final = COMING_BACK | {RefusalKind.EDIT}
+_FORBIDDING: Final = _FORBIDDING_IN_OUTAGE | {
+    RefusalKind.QUORUM,
+    RefusalKind.MEMORY,
+    RefusalKind.VOLUME,
+    RefusalKind.LOADING,
+}
 _MAX_LISTED_LOSSES: Final = 3
 _WRONG_TEMPLATE: Final = frozenset({("K8011", "")})
 
@@ -61,7 +66,7 @@ class Gating:
         self._cluster = cluster
         self._gate = Gate(cluster, is_preview=True)
 
-    def remedy(self, remedy: Remedy, repaired: Collection[Ground] = ()) -> Remedy:
+    def remedy(self, remedy: Remedy, repaired: Collection[RefusalKind] = ()) -> Remedy:
         """Return a remedy after the gate, which decides whether nodes may start or stop, has judged its steps.
 
         An allowed stop gets an ``ok-to-stop`` step before it. A refused start or stop replaces the whole remedy by the
@@ -70,12 +75,12 @@ class Gating:
         """
         # a node must not start on a store that another node uses
         if blocker := self._refused_start(remedy.procedure):
-            return withheld(remedy, blocker)
+            return without_steps(remedy, blocker)
         # During a failing rollout in Kubernetes, a new pod would get the failing template. So the remedy waits for the
         # repair of the template (K8011), and is omitted if it would replace a pod whose container still runs
         if self._begins_with_start(remedy.procedure) and pod_failing_in_rollout(self._cluster):
             if refusal := self._refused_replacement(remedy.procedure):
-                return withheld(remedy, Blocker((refusal,), _WRONG_TEMPLATE))
+                return without_steps(remedy, Blocker((refusal,), _WRONG_TEMPLATE))
             remedy = with_blocker(remedy, Blocker((), _WRONG_TEMPLATE))
         # add to the costs that a stalled rollout continues once these nodes are up
         remedy = with_rollout_after_starts(remedy, self._cluster)
@@ -84,7 +89,7 @@ class Gating:
         stops_a_node = any(step.operation in _STOPS for step in remedy.procedure)
         return self._with_stops_checked(remedy, repaired) if stops_a_node else remedy
 
-    def _with_stops_checked(self, remedy: Remedy, repaired: Collection[Ground]) -> Remedy:
+    def _with_stops_checked(self, remedy: Remedy, repaired: Collection[RefusalKind]) -> Remedy:
         """Insert the gate's decision before each stop or restart of a remedy, and drop the steps that it refuses."""
         steps = self.steps(remedy.procedure, repaired)
         blocker = _first_blocker(steps)
@@ -92,7 +97,7 @@ class Gating:
             return self._with_losses(replace(remedy, procedure=steps))
         if any(step.operation is Operation.STOP for step in steps):
             # the other steps rely on the stop
-            return replace(withheld(remedy, blocker, remedy.action or PROCEDURE), rebuilds=remedy.rebuilds)
+            return replace(without_steps(remedy, blocker, remedy.action or PROCEDURE), rebuilds=remedy.rebuilds)
         return with_blocker(replace(without_restart(remedy), procedure=steps), blocker)
 
     def _begins_with_start(self, steps: Iterable[AnyStep]) -> bool:
@@ -108,7 +113,7 @@ class Gating:
                 return f"Do not restart {name} yet: it would get the template with which {failing_pod} does not run"
         return ""
 
-    def _with_manual_restarts_checked(self, remedy: Remedy, repaired: Collection[Ground]) -> Remedy:
+    def _with_manual_restarts_checked(self, remedy: Remedy, repaired: Collection[RefusalKind]) -> Remedy:
         """Apply the gate to the restarts that a remedy only describes in words, and for which it has no steps.
 
         If the gate refuses one, the remedy loses its commands. Otherwise it names the possible losses, and asks the
@@ -135,9 +140,9 @@ class Gating:
     def _harmful_next_start(self, names: Iterable[str]) -> Blocker | None:
         """Return why the next start of one of some nodes would lose data. For steps, ``safeguard`` decides that."""
         for name in names:
-            for objection in self._gate.objections((name,)):
-                if objection.ground is Ground.NEXT_START:
-                    return _blocker_of(_refusing_step(Operation.RESTART, (name,), objection))
+            for gate_refusal in self._gate.gate_refusals((name,)):
+                if gate_refusal.ground is RefusalKind.NEXT_START:
+                    return _blocker_of(_refusing_step(Operation.RESTART, (name,), gate_refusal))
         return None
 
     def _refused_start(self, steps: Iterable[AnyStep]) -> Blocker | None:
@@ -148,13 +153,13 @@ class Gating:
         for step in steps:
             if isinstance(step, Start) and step.node is not None:
                 if any(shared_stores(self._cluster, (step.node,))):
-                    objection = self._gate.objections((step.node,), Operation.START)[0]
-                    return _blocker_of(_refusing_step(Operation.START, (step.node,), objection))
+                    gate_refusal = self._gate.gate_refusals((step.node,), Operation.START)[0]
+                    return _blocker_of(_refusing_step(Operation.START, (step.node,), gate_refusal))
             elif not step.only_reads and not isinstance(step, Wait):
                 break
         return None
 
-    def steps(self, steps: Iterable[AnyStep], repaired: Collection[Ground] = ()) -> tuple[AnyStep, ...]:
+    def steps(self, steps: Iterable[AnyStep], repaired: Collection[RefusalKind] = ()) -> tuple[AnyStep, ...]:
         """Return the steps, with the gate's decision inserted before each one that stops or restarts a running node.
 
         ``repaired`` are the grounds for a refusal that these steps remove.
@@ -191,7 +196,7 @@ class Gating:
         is_pod_restart = step.operation is Operation.RESTART and bool(namespace_of(self._cluster, step.node))
         return step.operation is Operation.START or is_pod_restart
 
-    def _waived_grounds(self, steps: tuple[AnyStep, ...], position: int) -> Iterator[Ground]:
+    def _waived_grounds(self, steps: tuple[AnyStep, ...], position: int) -> Iterator[RefusalKind]:
         """Yield the kinds of refusal that do not apply to the step at ``position``, which stops or restarts a node.
 
         The gate decides whether a node may stop, and judges the cluster as it is. It does not know that the other
@@ -200,17 +205,17 @@ class Gating:
         step = steps[position]
         name = step.node or ""
         if self._starts_node_that_is_down(steps[:position]):
-            yield Ground.QUORUM  # by the time of this step, that node will be back
+            yield RefusalKind.QUORUM  # by the time of this step, that node will be back
         # the steps put back the settings that an edit has removed from nats.config, so the next start loses none
         if self._corrects_edits(steps, name):
-            yield Ground.EDIT
+            yield RefusalKind.EDIT
         # the remaining grounds are waived only for a stop, not for a restart
         if step.operation is not Operation.STOP:
             return
-        yield Ground.MEMORY  # data in memory is lost, but the remedy says so and ``fix`` wants it confirmed
-        yield Ground.VOLUME  # a stopped pod keeps its volumes
+        yield RefusalKind.MEMORY  # data in memory is lost, but the remedy says so and ``fix`` wants it confirmed
+        yield RefusalKind.VOLUME  # a stopped pod keeps its volumes
         if not self._gate.has_quorum:
-            yield Ground.QUORUM  # it is lost already
+            yield RefusalKind.QUORUM  # it is lost already
         steps_on_node = [other for other in steps if other.node == step.node]
         yield from self._grounds_repaired_while_stopped(name, steps_on_node)
 
@@ -218,16 +223,16 @@ class Gating:
         started_nodes = (self._cluster.node(step.node or "") for step in steps if self._is_start(step))
         return any(node is not None and node.is_down for node in started_nodes)
 
-    def _grounds_repaired_while_stopped(self, name: str, steps_on_node: list[AnyStep]) -> Iterable[Ground]:
+    def _grounds_repaired_while_stopped(self, name: str, steps_on_node: list[AnyStep]) -> Iterable[RefusalKind]:
         """Return the reasons against a node's next start that its steps remove, by changing files or their owner."""
         if any(isinstance(step, Edit | CopyConfiguration | DeriveConfiguration) for step in steps_on_node):
             node = self._cluster.node(name)
             # its own files cannot repair the certificates of its peers
             has_expired_peers = node is not None and expired_peers(self._cluster, node)
-            return (Ground.CONFIGURATION,) if has_expired_peers else COMING_BACK
+            return (RefusalKind.CONFIGURATION,) if has_expired_peers else COMING_BACK
         if any(isinstance(step, ChangeOwner) for step in steps_on_node) and self._has_valid_files(name):
             # with valid files, only their owner can be wrong
-            return (Ground.CONFIGURATION,)
+            return (RefusalKind.CONFIGURATION,)
         return ()
 
     def _corrects_edits(self, steps: Iterable[AnyStep], name: str) -> bool:
@@ -253,7 +258,7 @@ class Gating:
         return node is None or not cannot_start(node)
 
     def _decide(
-        self, step: AnyStep, names: tuple[str, ...], waived: set[Ground], *, is_outage: bool
+        self, step: AnyStep, names: tuple[str, ...], waived: set[RefusalKind], *, is_outage: bool
     ) -> OkToStop | None:
         """Return the ``ok-to-stop`` step that precedes a stop or restart, with a refusal if the gate forbids it.
 
@@ -266,14 +271,14 @@ class Gating:
         protect.
         """
         operation = step.operation or Operation.STOP
-        objections = self._gate.objections(names, operation)
+        gate_refusals = self._gate.gate_refusals(names, operation)
         forbidding = self._forbidding_grounds(names, operation, waived, is_outage=is_outage)
-        for objection in objections:
-            if objection.ground in forbidding:
-                return replace(_refusing_step(operation, names, objection), heading=step.heading)
+        for gate_refusal in gate_refusals:
+            if gate_refusal.ground in forbidding:
+                return replace(_refusing_step(operation, names, gate_refusal), heading=step.heading)
 
-        remaining_objections = [objection for objection in objections if objection.ground not in waived]
-        stops_despite_objection = step.operation is Operation.STOP and len(remaining_objections) < len(objections)
+        remaining_objections = [gate_refusal for gate_refusal in gate_refusals if gate_refusal.ground not in waived]
+        stops_despite_objection = step.operation is Operation.STOP and len(remaining_objections) < len(gate_refusals)
         if is_outage or stops_despite_objection or self._is_refused_by_command(names, waived):
             return None  # ok-to-stop would refuse what this remedy is there to do
         if not self._gate.serves(names):
@@ -281,8 +286,8 @@ class Gating:
         return OkToStop(names, _condition_to_go_on(remaining_objections), heading=step.heading)
 
     def _forbidding_grounds(
-        self, names: tuple[str, ...], operation: Operation, waived: set[Ground], *, is_outage: bool
-    ) -> set[Ground]:
+        self, names: tuple[str, ...], operation: Operation, waived: set[RefusalKind], *, is_outage: bool
+    ) -> set[RefusalKind]:
         """Return the grounds on which a remedy may not stop or restart the last of the nodes ``names``.
 
         In an intended outage, only a node that would not come back, or a harmful edit, forbids the step. The ``waived``
@@ -290,24 +295,26 @@ class Gating:
         """
         forbidding = set(_FORBIDDING_IN_OUTAGE if is_outage else _FORBIDDING) - waived
         if self._gets_own_name_back(names[-1], waived):
-            forbidding.discard(Ground.QUORUM)
+            forbidding.discard(RefusalKind.QUORUM)
         effects = self._gate.stopping(names)
         if effects.shared_stores and operation is Operation.RESTART:
             # The node would start on the store of another node. A remedy for another fault, such as a certificate, does
             # not repair that
-            forbidding.add(Ground.CONFIGURATION)
+            forbidding.add(RefusalKind.CONFIGURATION)
         if effects.loses_only_positions:
-            forbidding.discard(Ground.MEMORY)  # no message is lost, and ``fix`` asks to confirm the loss of positions
+            forbidding.discard(
+                RefusalKind.MEMORY
+            )  # no message is lost, and ``fix`` asks to confirm the loss of positions
         return forbidding
 
-    def _gets_own_name_back(self, name: str, waived: set[Ground]) -> bool:
+    def _gets_own_name_back(self, name: str, waived: set[RefusalKind]) -> bool:
         """Tell whether a node runs under another node's server name, and the remedy repairs its configuration.
 
         Such a node adds nothing to the quorum until the remedy gives it its own name, so stopping it costs no quorum.
         """
         return waived >= COMING_BACK and self._shares_server_name(name)
 
-    def _is_refused_by_command(self, names: tuple[str, ...], waived: set[Ground]) -> bool:
+    def _is_refused_by_command(self, names: tuple[str, ...], waived: set[RefusalKind]) -> bool:
         """Tell whether ``ok-to-stop`` would refuse a stop that the remedy may make, for a shared name or a danger."""
         return self._gets_own_name_back(names[-1], waived) or bool(self._gate.stopping(names).dangers)
 
@@ -317,8 +324,8 @@ class Gating:
         return list(server_names.values()).count(server_names.get(name, "")) > 1
 
     @cached_property
-    def _holdings(self) -> Holdings:
-        return Holdings(self._cluster)
+    def _holdings(self) -> DataPlacement:
+        return DataPlacement(self._cluster)
 
     def _with_losses(self, remedy: Remedy) -> Remedy:
         """Add to the costs of a remedy the data that exists only in the memory of the nodes that it stops.
@@ -334,7 +341,7 @@ class Gating:
         possible_loss = self._first_possible_loss(risks)
         if possible_loss is None:
             return remedy
-        return replace(remedy, costs=(*remedy.costs, capitalised(danger_words(possible_loss))))
+        return replace(remedy, costs=(*remedy.costs, capitalised(describe_risk(possible_loss))))
 
     def _first_possible_loss(self, risks: Iterable[object]) -> PossibleLoss | None:
         """Return the first possible loss among ``risks`` on a node whose server has answered.
@@ -360,12 +367,12 @@ def _top_key(key: str) -> str:
     return key.partition(".")[0]
 
 
-def _refusing_step(operation: Operation, names: tuple[str, ...], objection: Objection) -> OkToStop:
+def _refusing_step(operation: Operation, names: tuple[str, ...], gate_refusal: GateRefusal) -> OkToStop:
     """Return the ``ok-to-stop`` step that refuses an operation on the last node in ``names``."""
-    message = f"Do not {operation} {names[-1]} yet: {objection.clause}"
-    if objection.advice not in {"", repair_advice()}:  # the reader has that report
-        message += f". {objection.advice}"
-    return OkToStop(names, refusal=message, causes=causes_of(objection.ground, names[-1]))
+    message = f"Do not {operation} {names[-1]} yet: {gate_refusal.clause}"
+    if gate_refusal.advice not in {"", repair_advice()}:  # the reader has that report
+        message += f". {gate_refusal.advice}"
+    return OkToStop(names, refusal=message, causes=causes_of(gate_refusal.ground, names[-1]))
 
 
 def _blocker_of(gate: OkToStop) -> Blocker:
@@ -397,12 +404,12 @@ def _stopped_together(steps: Iterable[AnyStep]) -> list[tuple[str, ...]]:
     return nodes_by_step
 
 
-def _condition_to_go_on(objections: list[Objection]) -> str:
+def _condition_to_go_on(gate_refusals: list[GateRefusal]) -> str:
     """Return what the operator must accept if ``ok-to-stop`` raises the first of some doubts; empty without any."""
-    if not objections:
+    if not gate_refusals:
         return ""
-    if objections[0].ground is Ground.UNKNOWN:
+    if gate_refusals[0].ground is RefusalKind.UNKNOWN:
         return "Go on only if it says yes, or if you have checked what it cannot see"
-    if objections[0].ground is Ground.MEMORY:
+    if gate_refusals[0].ground is RefusalKind.MEMORY:
         return "Go on only if you accept the loss that it names"
-    return f"Go on only if you accept that {objections[0].text}"
+    return f"Go on only if you accept that {gate_refusals[0].text}"

@@ -1,7 +1,8 @@
 """Separates faults from passing states: a finding about live state must be in two samples.
 
-``suspects`` are the findings that a second sample must confirm. If it ``refutes`` one, the cluster has changed, and a
-third sample decides. Where no second sample can be taken, as in a bundle, the findings of one sample count.
+``findings_to_confirm`` are the findings that a second sample must confirm. If it ``refutes`` one, the cluster has
+changed, and a third sample decides. Where no second sample can be taken, as in a bundle, the findings of one sample
+count.
 
 A check with ``must_last`` is stricter, because a healthy cluster shows its findings too. With one sample, they become a
 gap with the reason ``UNCONFIRMED``, so the report is neither healthy nor an alarm. A check that measures a change
@@ -15,12 +16,12 @@ from typing import Final
 
 from symphony_doctor.engine.explain import explain
 from symphony_doctor.engine.providers import GROUP
-from symphony_doctor.engine.run import DEADLINE, Outcome, run
+from symphony_doctor.engine.run import DEADLINE, CheckOutcome, run
 from symphony_doctor.model.check import Check
 from symphony_doctor.model.cluster import Cluster, Kind
-from symphony_doctor.model.evidence import Missing, Reason, Seen, State
+from symphony_doctor.model.evidence import EvidenceState, Missing, Reason, Seen
 from symphony_doctor.model.finding import Finding, Gap, Severity, Subject
-from symphony_doctor.model.report import ReportedFinding, Status
+from symphony_doctor.model.report import CheckStatus, ReportedFinding
 
 _MAX_TITLES: Final = 3
 """Unconfirmed findings of one check whose titles a report shows."""
@@ -40,7 +41,7 @@ def is_built_in(check: Check) -> bool:
     return str(getattr(check.function, "__module__", "")).startswith(f"{GROUP}.")
 
 
-def is_confirmed(check: Check) -> bool:
+def findings_need_confirming(check: Check) -> bool:
     """Tell whether the findings of a check need a second sample."""
     if check.must_last:
         return True
@@ -48,15 +49,15 @@ def is_confirmed(check: Check) -> bool:
     return is_built_in(check) and not check.why_one_sample and reads_live_state
 
 
-def suspects(outcomes: Sequence[Outcome]) -> list[ReportedFinding]:
+def findings_to_confirm(outcomes: Sequence[CheckOutcome]) -> list[ReportedFinding]:
     """Return the warnings and errors that a second sample must confirm. A related finding follows its cause."""
     checks = (outcome.check for outcome in outcomes)
-    codes = {check.code for check in checks if is_confirmed(check) and not check.must_last}
+    codes = {check.code for check in checks if findings_need_confirming(check) and not check.must_last}
     roots = (item for item in explain(outcomes) if item.cause is None)
     return [root for root in roots if root.code in codes and root.severity > Severity.INFO]
 
 
-def refutes(second: Sequence[Outcome], first: Sequence[Outcome], found: Iterable[ReportedFinding]) -> bool:
+def refutes(second: Sequence[CheckOutcome], first: Sequence[CheckOutcome], found: Iterable[ReportedFinding]) -> bool:
     """Tell whether one of the findings ``found`` in the first sample is gone or has changed in the second.
 
     A check counts only if the second sample gave it all the evidence that the first one did.
@@ -70,9 +71,9 @@ def refutes(second: Sequence[Outcome], first: Sequence[Outcome], found: Iterable
     return any((item.id, item.finding.nodes, item.severity) not in in_second for item in judged_findings)
 
 
-def with_passed(
-    third: Sequence[Outcome], first: Sequence[Outcome], found: Sequence[ReportedFinding], cluster: Cluster
-) -> Iterable[Outcome]:
+def with_notes_on_gone_findings(
+    third: Sequence[CheckOutcome], first: Sequence[CheckOutcome], found: Sequence[ReportedFinding], cluster: Cluster
+) -> Iterable[CheckOutcome]:
     """Yield the outcomes of the third sample, with a note on the findings ``found`` in the first one that are gone.
 
     Without the note, a fault that comes and goes would leave no trace. If the third sample lacks the evidence, it does
@@ -82,7 +83,7 @@ def with_passed(
     """
     for latest, earliest in zip(third, first, strict=True):
         # `is_confirmed` is true for a check whose findings need confirmation by a later sample
-        if earliest.findings and not is_confirmed(latest.check):
+        if earliest.findings and not findings_need_confirming(latest.check):
             yield earliest  # one sample is enough for this check, so its first findings stand
             continue
         gone_findings = _gone_findings(found, latest)
@@ -93,20 +94,20 @@ def with_passed(
             yield latest.with_results(latest.findings, _unconfirmed_gap(gone_findings), cluster)
 
 
-def _gone_findings(earlier: Sequence[ReportedFinding], latest: Outcome) -> list[Finding]:
+def _gone_findings(earlier: Sequence[ReportedFinding], latest: CheckOutcome) -> list[Finding]:
     """Return the ``earlier`` findings of a check on whose subjects its ``latest`` outcome has no finding."""
     present_subjects = {finding.subject for finding in latest.findings}
     findings_of_check = (item.finding for item in earlier if item.code == latest.check.code)
     return [finding for finding in findings_of_check if finding.subject not in present_subjects]
 
 
-def run_lasting(
+def run_and_confirm(
     checks: Iterable[Check],
     cluster: Cluster,
     *,
     deadline: float = DEADLINE,
     parameters: Mapping[str, Mapping[str, float]] | None = None,
-) -> tuple[Outcome, ...]:
+) -> tuple[CheckOutcome, ...]:
     """Run the checks, and of those with ``must_last`` keep only the findings that the earlier sample shows too.
 
     A healthy cluster shows such findings for a moment. The earlier sample is ``cluster.earlier``. Without it, the
@@ -132,7 +133,7 @@ def run_lasting(
 
 def _run_on_earlier_sample(
     checks: Iterable[Check], cluster: Cluster, deadline: float, parameters: Mapping[str, Mapping[str, float]] | None
-) -> dict[str, Outcome]:
+) -> dict[str, CheckOutcome]:
     """Return the outcome of each check on the cluster's earlier sample, by code; nothing without such a sample."""
     if not isinstance(cluster.earlier, Seen):
         return {}
@@ -140,19 +141,19 @@ def _run_on_earlier_sample(
     return {outcome.check.code: outcome for outcome in outcomes}
 
 
-def unconfirmed(outcomes: Iterable[Outcome]) -> tuple[Check, ...]:
+def unconfirmed_checks(outcomes: Iterable[CheckOutcome]) -> tuple[Check, ...]:
     """Return the checks that need a second sample. With ``must_last``, evidence that was changing counts too."""
     return tuple(outcome.check for outcome in outcomes if _needs_second_sample(outcome))
 
 
-def _needs_second_sample(outcome: Outcome) -> bool:
+def _needs_second_sample(outcome: CheckOutcome) -> bool:
     gaps = outcome.result.gaps
     if any(gap.missing.reason is Reason.UNCONFIRMED for gap in gaps):
         return True
-    return outcome.check.must_last and any(gap.missing.state is State.CONTRADICTORY for gap in gaps)
+    return outcome.check.must_last and any(gap.missing.state is EvidenceState.CONTRADICTORY for gap in gaps)
 
 
-def _subjects_to_confirm(outcomes: Sequence[Outcome]) -> dict[str, set[Subject]]:
+def _subjects_to_confirm(outcomes: Sequence[CheckOutcome]) -> dict[str, set[Subject]]:
     """Return the subjects of the ``must_last`` findings that a second sample must confirm, by the code of their check.
 
     A finding is certain, and left out, if a warning or error of a check without ``must_last`` explains it.
@@ -183,8 +184,8 @@ def _has_certain_cause(
 
 
 def _with_confirmed_findings(
-    latest: Outcome, subjects_to_confirm: set[Subject], earlier: Outcome | None, cluster: Cluster
-) -> Outcome:
+    latest: CheckOutcome, subjects_to_confirm: set[Subject], earlier: CheckOutcome | None, cluster: Cluster
+) -> CheckOutcome:
     """Remove from an outcome the findings on ``subjects_to_confirm`` that the ``earlier`` outcome does not have.
 
     They leave a gap if there is no earlier outcome, or if it lacked the evidence to show that they were absent.
@@ -203,11 +204,13 @@ def _with_confirmed_findings(
     return latest.with_results(confirmed_findings, gaps, cluster)
 
 
-def _had_same_evidence(outcome: Outcome, reference: Outcome, ignored_reasons: Collection[Reason] = ()) -> bool:
+def _had_same_evidence(
+    outcome: CheckOutcome, reference: CheckOutcome, ignored_reasons: Collection[Reason] = ()
+) -> bool:
     """Tell whether a check did not crash in ``outcome``, and had gaps only on nodes with gaps in ``reference`` too."""
     nodes_with_gaps = {gap.node for gap in outcome.result.gaps if gap.missing.reason not in ignored_reasons}
     nodes_with_gaps_in_reference = {gap.node for gap in reference.result.gaps}
-    return outcome.result.status is not Status.CRASHED and nodes_with_gaps <= nodes_with_gaps_in_reference
+    return outcome.result.status is not CheckStatus.CRASHED and nodes_with_gaps <= nodes_with_gaps_in_reference
 
 
 def _unconfirmed_gap(findings: Sequence[Finding]) -> Iterable[Gap]:

@@ -39,7 +39,7 @@ class LoadFailure(Struct, frozen=True):
     error: str
 
 
-class Loaded(Struct, frozen=True):
+class LoadedChecks(Struct, frozen=True):
     """The checks of a diagnosis sorted by code, and what could not be loaded."""
 
     checks: tuple[Check, ...]
@@ -53,7 +53,7 @@ class Loaded(Struct, frozen=True):
         return tuple(sorted((*self.checks, *self.of_probe), key=lambda check: check.code))
 
 
-def load(providers: Iterable[Provider], *, deadline: float = DEADLINE) -> Loaded:
+def load(providers: Iterable[Provider], *, deadline: float = DEADLINE) -> LoadedChecks:
     """Import every provider, and return its checks together with all that could not be loaded.
 
     Of two checks with the same code or name, the first is used. A module fails if its import raises, or takes more
@@ -65,7 +65,7 @@ def load(providers: Iterable[Provider], *, deadline: float = DEADLINE) -> Loaded
     all_checks = [registry.by_code[code] for code in sorted(registry.by_code)]
     ordinary_checks = tuple(check for check in all_checks if Kind.PROBE not in check.needs)
     probe_checks = tuple(check for check in all_checks if Kind.PROBE in check.needs)
-    return Loaded(ordinary_checks, tuple(registry.failures), probe_checks)
+    return LoadedChecks(ordinary_checks, tuple(registry.failures), probe_checks)
 
 
 def _register_provider(registry: _CheckRegistry, provider: Provider, deadline: float) -> None:

@@ -16,7 +16,7 @@ from symphony_doctor.model.check import Check
 from symphony_doctor.model.finding import Severity, Subject, account_of
 from symphony_doctor.model.judging import Mute
 from symphony_doctor.model.lookup import by_key
-from symphony_doctor.model.report import MuteResult, MuteState, Report, ReportedFinding, Status
+from symphony_doctor.model.report import CheckStatus, MuteResult, MuteState, Report, ReportedFinding
 
 
 def mute(report: Report, checks: Iterable[Check], mutes: Iterable[Mute]) -> Report:
@@ -107,7 +107,7 @@ def _apply_mute(
 def _state_without_findings(entry: Mute, report: Report) -> MuteState:
     """Return the state of a mute that matches no finding. It is known to be unused only if its check ran to its end."""
     statuses = (result.status for result in report.results if result.code == entry.code)
-    has_check_decided = any(status in {Status.PASSED, Status.FAILED} for status in statuses)
+    has_check_decided = any(status in {CheckStatus.PASSED, CheckStatus.FAILED} for status in statuses)
     return MuteState.UNUSED if has_check_decided else MuteState.UNDECIDED
 
 

@@ -11,7 +11,7 @@ from symphony_doctor.engine.moments import moments_of
 from symphony_doctor.engine.placements import may_lack_streams, placements_of
 from symphony_doctor.engine.verified import verified_of
 from symphony_doctor.model.cluster import Cluster, ConfiguredRoute, Node
-from symphony_doctor.model.evidence import Missing, Seen, State
+from symphony_doctor.model.evidence import EvidenceState, Missing, Seen
 from symphony_doctor.model.jetstream import Replica
 from symphony_doctor.model.lookup import items_of, leader_views, meta_leader, routes_between
 from symphony_doctor.model.overview import NodeState, NodeView, Overview, RouteState, RouteView
@@ -138,7 +138,7 @@ def _state_by_configured_addresses(first: Node, second: Node) -> tuple[RouteStat
     configured += [(second.name, route) for route in _configured_routes(second, first)]
     for name, route in configured:
         probe = route.probe
-        if isinstance(probe, Missing) and probe.state is not State.NOT_ASKED:
+        if isinstance(probe, Missing) and probe.state is not EvidenceState.NOT_ASKED:
             return RouteState.BROKEN, f"{route.address}, configured on {name}: {probe.why}"
     if any(isinstance(route.probe, Seen) for _, route in configured):
         return RouteState.UNKNOWN, "configured, and its address responds; unknown whether it is open"

@@ -21,17 +21,17 @@ from symphony_doctor.model.jetstream import (
     unlisted_accounts,
 )
 from symphony_doctor.model.lookup import account_name
-from symphony_doctor.model.overview import Copy, CopyState, Placement
+from symphony_doctor.model.overview import CopyState, PlacedReplica, Placement
 from symphony_doctor.model.quorum import quorum_of
 from symphony_doctor.model.raft import peer_id
-from symphony_doctor.model.unloaded import unloaded_copies
+from symphony_doctor.model.unloaded import unloaded_replicas
 from symphony_doctor.safety.node_store import assignments_in, meta_logs
 from symphony_doctor.safety.prediction import Prediction
 
 _NEEDS_SERVER: Final = frozenset({CopyState.LEADER, CopyState.REPLICA, CopyState.LAGGING, CopyState.HELD})
 """The states that a replica cannot have while its server is down. A leader learns of that later than the doctor."""
 
-_COPY_IN_STATE: Final = {state: Copy(state) for state in CopyState}
+_COPY_IN_STATE: Final = {state: PlacedReplica(state) for state in CopyState}
 
 
 def placements_of(cluster: Cluster) -> tuple[Placement, ...]:
@@ -43,7 +43,7 @@ def placements_of(cluster: Cluster) -> tuple[Placement, ...]:
 
 def may_lack_streams(cluster: Cluster) -> bool:
     """Tell whether there can be streams that the snapshot does not have, because a peer did not report its own."""
-    has_unknown_unloaded_stream = any(cluster.stream(*key) is None for key in unloaded_copies(cluster.nodes))
+    has_unknown_unloaded_stream = any(cluster.stream(*key) is None for key in unloaded_replicas(cluster.nodes))
     if has_unknown_unloaded_stream:
         return True
     have_all_peers_reported = not quorum_of(cluster).removed and all(map(_has_reported_streams, cluster.nodes))
@@ -103,9 +103,9 @@ class _PlacementBuilder:
         self._node_by_server_name = {server: name for name, server in self._server_names.items()}
         self._node_by_peer_id = {peer_id(server): name for server, name in self._node_by_server_name.items()}
         # the streams that are assigned to a server, which has not loaded them
-        self._unloaded = set(unloaded_copies(cluster.nodes))
+        self._unloaded = set(unloaded_replicas(cluster.nodes))
         # streams with equal replicas share one tuple from here, to save memory
-        self._interned_rows: dict[tuple[object, ...], tuple[Copy, ...]] = {}
+        self._interned_rows: dict[tuple[object, ...], tuple[PlacedReplica, ...]] = {}
         # by node: the accounts whose directories were not listed, and the only accounts that its server has reported
         self._unlisted_accounts: dict[str, Collection[str]] = {}
         self._reported_accounts: dict[str, Collection[str]] = {}
@@ -140,7 +140,9 @@ class _PlacementBuilder:
             is_mirror=stream.config.mirror is not None,
         )
 
-    def _copies_by_leader(self, stream: Stream, state: StreamState) -> tuple[tuple[Copy, ...], tuple[str, ...]]:
+    def _copies_by_leader(
+        self, stream: Stream, state: StreamState
+    ) -> tuple[tuple[PlacedReplica, ...], tuple[str, ...]]:
         """Return each node's replica as the stream's leader reports it, and the names of the peers that are not nodes.
 
         A reported replica is absent if its node is known to lack it, unless the stream is too new to expect it there.
@@ -162,7 +164,7 @@ class _PlacementBuilder:
         # streams with equal replicas share one tuple, to save memory
         return self._interned_rows.setdefault(row, row), unknown_peers
 
-    def _reported_copies(self, state: StreamState) -> tuple[dict[str, Copy], tuple[str, ...]]:
+    def _reported_copies(self, state: StreamState) -> tuple[dict[str, PlacedReplica], tuple[str, ...]]:
         """Return the replicas in a leader's report by node, and the names of the peers that are not nodes."""
         # empty if the leader is not one of the nodes
         leader_node = self._node_by_server_name.get(state.leader, "")
@@ -179,22 +181,24 @@ class _PlacementBuilder:
                 copy_by_node[node_name] = self._copy_of_follower(replica)
         return copy_by_node, tuple(unknown_peers)
 
-    def _copy_of_follower(self, replica: Replica) -> Copy:
+    def _copy_of_follower(self, replica: Replica) -> PlacedReplica:
         """Return whether a follower is current, lagging or offline. One that lags without contact is offline."""
         # active is the time since the leader's last contact, and 0 if there never was one
         heard_at = self._cluster.observed_at - replica.active if replica.active > 0 else None
         lacks_contact = heard_at is None or replica.active > timing.LOST_QUORUM
         if replica.offline or (lacks_contact and not replica.current):
-            return Copy(CopyState.OFFLINE, replica.lag, heard_at)
-        return _COPY_IN_STATE[CopyState.REPLICA] if replica.current else Copy(CopyState.LAGGING, replica.lag)
+            return PlacedReplica(CopyState.OFFLINE, replica.lag, heard_at)
+        return _COPY_IN_STATE[CopyState.REPLICA] if replica.current else PlacedReplica(CopyState.LAGGING, replica.lag)
 
-    def _with_down_nodes_offline(self, copies: Iterable[Copy]) -> tuple[Copy, ...]:
+    def _with_down_nodes_offline(self, copies: Iterable[PlacedReplica]) -> tuple[PlacedReplica, ...]:
         return tuple(
-            Copy(CopyState.OFFLINE, copy.lag, copy.heard_at) if node.is_down and copy.state in _NEEDS_SERVER else copy
+            PlacedReplica(CopyState.OFFLINE, copy.lag, copy.heard_at)
+            if node.is_down and copy.state in _NEEDS_SERVER
+            else copy
             for node, copy in zip(self._cluster.nodes, copies, strict=True)
         )
 
-    def _copies_by_lists(self, stream: Stream) -> tuple[Copy, ...]:
+    def _copies_by_lists(self, stream: Stream) -> tuple[PlacedReplica, ...]:
         """Return each node's replica of a stream that no leader has reported, by the nodes' lists and directories.
 
         Of thousands of such streams, nearly all are placed alike. So the result is cached by all that it depends on.

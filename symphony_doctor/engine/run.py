@@ -15,11 +15,11 @@ from symphony_doctor.engine.isolation import Failure, attempt_each, describe, lo
 from symphony_doctor.legacy.api import is_version_1, results_of, with_shell_lines
 from symphony_doctor.model.check import Check
 from symphony_doctor.model.cluster import CLUSTER_KINDS, NO_BACKUPS, Cluster, Kind
-from symphony_doctor.model.evidence import EvidenceMissing, Missing, Reason, State
+from symphony_doctor.model.evidence import EvidenceMissing, EvidenceState, Missing, Reason
 from symphony_doctor.model.finding import Finding, Gap
 from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.probe import is_probe_stream
-from symphony_doctor.model.report import CheckResult, Status
+from symphony_doctor.model.report import CheckResult, CheckStatus
 
 DEADLINE = 20.0
 """Seconds of CPU time that one check may take: over a hundred times what the slowest needs on a large cluster."""
@@ -29,22 +29,22 @@ MAX_FINDINGS = 100_000
 
 _NO_NODE = Missing.of(Reason.NO_CONNECTION, detail="no node found")
 
-_UNPROVEN = frozenset(State) - {State.ABSENT, State.NOT_ASKED}
+_UNPROVEN = frozenset(EvidenceState) - {EvidenceState.ABSENT, EvidenceState.NOT_ASKED}
 
 
-class Outcome(Struct, frozen=True):
+class CheckOutcome(Struct, frozen=True):
     """A check's result and its findings."""
 
     check: Check
     result: CheckResult
     findings: tuple[Finding, ...]
 
-    def with_results(self, findings: Iterable[Finding], more_gaps: Iterable[Gap], cluster: Cluster) -> Outcome:
+    def with_results(self, findings: Iterable[Finding], more_gaps: Iterable[Gap], cluster: Cluster) -> CheckOutcome:
         """Return the outcome with other findings and with further gaps. A crash stays as it is."""
-        if self.result.status is Status.CRASHED:
+        if self.result.status is CheckStatus.CRASHED:
             return self
         output = _CheckOutput(tuple(findings), (*self.result.gaps, *more_gaps), "", self.result.duration_ms / 1000)
-        return Outcome(self.check, _result_of(self.check, output, cluster), output.findings)
+        return CheckOutcome(self.check, _result_of(self.check, output, cluster), output.findings)
 
 
 class _CheckOutput(Struct, frozen=True):
@@ -66,7 +66,7 @@ def run(
     *,
     deadline: float = DEADLINE,
     parameters: Mapping[str, Mapping[str, float]] | None = None,
-) -> tuple[Outcome, ...]:
+) -> tuple[CheckOutcome, ...]:
     """Run each check and return its outcome, in the order given.
 
     A check that raises is ``crashed`` and keeps the findings that it had yielded before; one that does not
@@ -82,14 +82,14 @@ def run(
             output = _CheckOutput(findings=(), gaps=(), crash=answer.text, seconds=answer.seconds)
         else:
             output = answer
-        outcomes.append(Outcome(check, _result_of(check, output, cluster), output.findings))
+        outcomes.append(CheckOutcome(check, _result_of(check, output, cluster), output.findings))
     return tuple(outcomes)
 
 
 def _result_of(check: Check, output: _CheckOutput, cluster: Cluster) -> CheckResult:
     """Sum up the output of a check for the report: its status, and the reason if it has crashed or was skipped."""
     status = _status_of(output)
-    is_skipped = status is Status.SKIPPED
+    is_skipped = status is CheckStatus.SKIPPED
     # evidence that the doctor tried to read and did not get, unlike evidence that was not asked for or does not exist
     has_failed_read = is_skipped and any(gap.missing.state in _UNPROVEN for gap in output.gaps)
     # a check that compares nodes cannot pass on only some of them
@@ -106,19 +106,19 @@ def _result_of(check: Check, output: _CheckOutput, cluster: Cluster) -> CheckRes
         explanation=check.explanation,
         gaps=tuple(output.gaps),
         passed_on=passed_on,
-        is_applicable=status in {Status.FAILED, Status.CRASHED} or _applies(check, cluster),
+        is_applicable=status in {CheckStatus.FAILED, CheckStatus.CRASHED} or _applies(check, cluster),
         is_version_1=is_version_1(check),
         traits=check.traits,
     )
 
 
-def _status_of(output: _CheckOutput) -> Status:
+def _status_of(output: _CheckOutput) -> CheckStatus:
     """Return the status of a check. It has passed only if it yielded neither a finding nor a gap."""
     if output.crash:
-        return Status.CRASHED
+        return CheckStatus.CRASHED
     if output.findings:
-        return Status.FAILED
-    return Status.SKIPPED if output.gaps else Status.PASSED
+        return CheckStatus.FAILED
+    return CheckStatus.SKIPPED if output.gaps else CheckStatus.PASSED
 
 
 def _nodes_without_gaps(gaps: Iterable[Gap], cluster: Cluster) -> tuple[str, ...]:

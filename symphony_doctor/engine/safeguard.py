@@ -14,15 +14,21 @@ from symphony_doctor.engine.gating import COMING_BACK, Gating
 from symphony_doctor.legacy.commands import with_procedure
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Operation
-from symphony_doctor.model.copies import Copies
-from symphony_doctor.model.finding import Blocker, Remedy, Risk, with_precondition, withheld
+from symphony_doctor.model.copies import ClusterReplicas
+from symphony_doctor.model.finding import Blocker, Remedy, Risk, with_precondition, without_steps
 from symphony_doctor.model.report import ReportedFinding
 from symphony_doctor.model.words import join_names
-from symphony_doctor.safety.gate import Ground, causes_of
+from symphony_doctor.safety.gate import RefusalKind, causes_of
 from symphony_doctor.safety.lost_machines import peers_to_start_first
-from symphony_doctor.safety.prediction import Loss, Prediction
-from symphony_doctor.safety.premises import check_premises
-from symphony_doctor.safety.refusal import copy_preconditions, copy_refusal, operations, preconditions, refusal
+from symphony_doctor.safety.prediction import PredictedLoss, Prediction
+from symphony_doctor.safety.premises import check_preconditions
+from symphony_doctor.safety.refusal import (
+    copy_preconditions,
+    copy_refusal,
+    nodes_by_operation_of,
+    preconditions,
+    refusal,
+)
 from symphony_doctor.steps.shared_restart import without_restart
 
 
@@ -39,7 +45,7 @@ def safeguard(
     """
     all_findings = tuple(findings)
     prediction = Prediction(cluster)
-    copies = Copies(cluster)
+    copies = ClusterReplicas(cluster)
     gating = Gating(cluster)
     protecting_code_by_node: dict[str, str] = {}
     for item in all_findings:
@@ -68,14 +74,14 @@ def safeguard(
 
 def _with_preconditions_checked(remedy: Remedy, cluster: Cluster) -> Remedy:
     """Replace a remedy by a refusal if the evidence shows that something which its steps need is missing."""
-    premises = check_premises(cluster, remedy.procedure)
-    if premises.false_premise:
-        reason = f"This repair is not possible while {premises.false_premise}"
-        return withheld(remedy, Blocker((reason,), premises.causes), remedy.action)
+    premises = check_preconditions(cluster, remedy.procedure)
+    if premises.failed_precondition:
+        reason = f"This repair is not possible while {premises.failed_precondition}"
+        return without_steps(remedy, Blocker((reason,), premises.causes), remedy.action)
     return replace(remedy, procedure=premises.steps)
 
 
-def _with_copies_kept(remedy: Remedy, copies: Copies) -> Remedy:
+def _with_copies_kept(remedy: Remedy, copies: ClusterReplicas) -> Remedy:
     """Keep a remedy from discarding a replica that has messages which the remaining replicas may lack.
 
     If it would only lose messages, the remedy is refused. If each side may have messages that the other lacks, or the
@@ -100,7 +106,7 @@ def _with_copies_kept(remedy: Remedy, copies: Copies) -> Remedy:
 def _with_data_started_first(remedy: Remedy, cluster: Cluster) -> Remedy:
     """Add a precondition to a remedy that starts an empty node while nodes with data are down, as ``fix`` does too."""
     started_nodes: set[str] = set()
-    for name in operations(remedy.procedure).get(Operation.START, ()):
+    for name in nodes_by_operation_of(remedy.procedure).get(Operation.START, ()):
         node = cluster.node(name)
         nodes_with_data = peers_to_start_first(cluster, node) if node is not None else []
         if still_down := [peer for peer in nodes_with_data if peer not in started_nodes]:
@@ -123,13 +129,13 @@ def _with_prediction_checked(
     A refused remedy keeps its title or the reason, but has no commands. If it is an edit with a restart, only the
     restart is refused.
     """
-    for operation, nodes in operations(remedy.procedure).items():
+    for operation, nodes in nodes_by_operation_of(remedy.procedure).items():
         forecast = prediction.forecast(operation, nodes)
         # certain losses come before possible ones
         first_risk = next(iter(forecast.risks), None)
         if first_risk is None:
             continue
-        if not isinstance(first_risk, Loss):
+        if not isinstance(first_risk, PredictedLoss):
             return with_precondition(remedy, *preconditions(operation, forecast))
         is_known_node = first_risk.node in prediction.node_names
         # the reason should have the name that the operator knows
@@ -138,8 +144,8 @@ def _with_prediction_checked(
         # this title is set only for an edit that a restart follows
         if remedy.without_restart:
             # the edit stays, because it can be what makes the restart safe
-            blocker = Blocker((reason,), causes_of(Ground.NEXT_START, name))
-            return withheld(without_restart(remedy), blocker, remedy.action)
+            blocker = Blocker((reason,), causes_of(RefusalKind.NEXT_START, name))
+            return without_steps(without_restart(remedy), blocker, remedy.action)
         code = protecting_code_by_node.get(name) or protecting_code_by_node.get(first_risk.node, "")
         # the reason stays beside the code, because `why` shows one finding alone
         return Remedy(reason, (), refused_action=remedy.action, after=(code,) if code else ())

@@ -9,7 +9,7 @@ from typing import TypeAlias
 
 from msgspec.structs import replace
 
-from symphony_doctor.engine.run import Outcome
+from symphony_doctor.engine.run import CheckOutcome
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import SettingChange, doctor_command
 from symphony_doctor.model.container_files import SAME_IN_CHART, ObjectKey, describe_keys, origin_of
@@ -25,7 +25,7 @@ _Edits: TypeAlias = dict[tuple[tuple[ObjectKey, ...], SettingChange | None], Edi
 """The first step for each change of some shared files."""
 
 
-def merge_shared_files(outcomes: Sequence[Outcome], cluster: Cluster) -> Sequence[Outcome]:
+def merge_shared_files(outcomes: Sequence[CheckOutcome], cluster: Cluster) -> Sequence[CheckOutcome]:
     """Return the outcomes with one finding for each fault of a shared file, in place of one for each pod."""
     if not _has_pods(cluster):
         return outcomes
@@ -71,7 +71,7 @@ def _has_pods(cluster: Cluster) -> bool:
     return any(isinstance(node.pod, Seen) and node.pod.value.namespace for node in cluster.nodes)
 
 
-def _merged_findings(outcome: Outcome, cluster: Cluster) -> Iterator[Finding]:
+def _merged_findings(outcome: CheckOutcome, cluster: Cluster) -> Iterator[Finding]:
     """Yield the findings of a check, and merge those that have the same evidence from the same shared files.
 
     A shared file is one that several pods mount from the same ConfigMap or Secret. A fault in it is one fault, although

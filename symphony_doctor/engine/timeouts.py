@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator
 from typing import Final
 
 from symphony_doctor.model.cluster import Cluster, Node
-from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen, State
+from symphony_doctor.model.evidence import Evidence, EvidenceState, Missing, Reason, Seen
 from symphony_doctor.model.finding import Gap
 from symphony_doctor.model.reason import SLOW_READS
 from symphony_doctor.model.report import CheckResult
@@ -24,7 +24,7 @@ def timeouts_of(cluster: Cluster, results: Iterable[CheckResult]) -> tuple[Gap, 
     timeout_by_node: dict[str | None, Gap] = {}
     for gap in gaps_with_logs_last:
         # the reason must be a slow read or request, and the deadline must have ended it
-        if gap.missing.reason in _TIMEOUTS and gap.missing.state is State.TIMED_OUT:
+        if gap.missing.reason in _TIMEOUTS and gap.missing.state is EvidenceState.TIMED_OUT:
             timeout_by_node.setdefault(gap.node, gap)
     return tuple(timeout_by_node.values())
 

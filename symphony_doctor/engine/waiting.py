@@ -13,10 +13,10 @@ from typing import Final
 from msgspec.structs import replace
 
 from symphony_doctor.engine.lasting import CONFIGURATION, is_built_in
-from symphony_doctor.engine.run import Outcome
+from symphony_doctor.engine.run import CheckOutcome
 from symphony_doctor.model.check import Check
 from symphony_doctor.model.cluster import Cluster, Kind
-from symphony_doctor.model.evidence import Reason, Seen, State
+from symphony_doctor.model.evidence import EvidenceState, Reason, Seen
 from symphony_doctor.model.finding import Remedy, Severity
 from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.model.steps import RemedyStep, Wait
@@ -84,7 +84,9 @@ def _may_still_change(cluster: Cluster, checks: Iterable[Check]) -> bool:
 def _awaits_evidence(report: Report) -> bool:
     """Tell whether evidence is missing for another reason than the permissions of files."""
     gaps = chain.from_iterable(result.gaps for result in report.results if result.unproven)
-    reasons = {gap.missing.reason for gap in gaps if gap.missing.state not in {State.NOT_ASKED, State.ABSENT}}
+    reasons = {
+        gap.missing.reason for gap in gaps if gap.missing.state not in {EvidenceState.NOT_ASKED, EvidenceState.ABSENT}
+    }
     lacks_only_permissions = bool(reasons) and reasons <= _CLOSED_FILES
     return bool(report.unseen) or (report.is_unproven and not lacks_only_permissions)
 
@@ -99,7 +101,7 @@ def _may_have_just_started(cluster: Cluster) -> bool:
     return not starts or cluster.observed_at - max(starts) < SETTLING_SECONDS
 
 
-def without_repeated_waits(outcomes: Collection[Outcome], seconds: float) -> tuple[Outcome, ...]:
+def without_repeated_waits(outcomes: Collection[CheckOutcome], seconds: float) -> tuple[CheckOutcome, ...]:
     """Remove from all remedies the advice to wait for up to ``seconds``, because the command has done so itself.
 
     A finding that only an operator can remove loses such advice of any length.

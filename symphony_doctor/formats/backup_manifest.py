@@ -172,7 +172,7 @@ class Omission(Struct, frozen=True):
     reason: str
 
 
-class Manifest(Struct, frozen=True, kw_only=True):
+class BackupManifest(Struct, frozen=True, kw_only=True):
     """The contents of a backup. Messages acknowledged before ``started_at`` are in it."""
 
     kind: str = KIND
@@ -233,12 +233,12 @@ def checksum_of(content: bytes) -> bytes:
     return f"{hashlib.sha256(content).hexdigest()}  {MANIFEST}\n".encode()
 
 
-def write_manifest(manifest: Manifest) -> bytes:
+def write_manifest(manifest: BackupManifest) -> bytes:
     """Encode a manifest."""
     return msgspec.json.format(msgspec.json.encode(manifest), indent=1) + b"\n"
 
 
-def read_manifest(content: bytes, checksum: bytes | None, file: str) -> Manifest:
+def read_manifest(content: bytes, checksum: bytes | None, file: str) -> BackupManifest:
     """Decode a manifest, and verify its checksum and its content. Raises ``BadBackupError``.
 
     ``checksum`` is the content of the checksum file, or ``None`` if that file is missing.
@@ -252,7 +252,7 @@ def read_manifest(content: bytes, checksum: bytes | None, file: str) -> Manifest
             raise BadBackupError(
                 f"{file} has format {head.format}; this version reads format {FORMAT}. Upgrade symphony-doctor"
             )
-        manifest = msgspec.json.decode(content, type=Manifest)
+        manifest = msgspec.json.decode(content, type=BackupManifest)
     except (msgspec.DecodeError, ValueError, RecursionError) as error:
         raise BadBackupError(f"{file} is damaged or is not the manifest of a backup: {error}") from None
     if checksum != checksum_of(content):
@@ -263,7 +263,7 @@ def read_manifest(content: bytes, checksum: bytes | None, file: str) -> Manifest
     return manifest
 
 
-def _problems(manifest: Manifest) -> Iterator[str]:
+def _problems(manifest: BackupManifest) -> Iterator[str]:
     """Yield each reason why a decoded manifest cannot be trusted."""
     yield from _unsafe_paths(manifest)
     yield from _duplicates(manifest)
@@ -271,7 +271,7 @@ def _problems(manifest: Manifest) -> Iterator[str]:
     yield from _inconsistent_streams(manifest)
 
 
-def _unsafe_paths(manifest: Manifest) -> Iterator[str]:
+def _unsafe_paths(manifest: BackupManifest) -> Iterator[str]:
     """Yield a message for each path that could lead out of the backup, or out of the archive of the identity."""
     paths = [file.path for file in manifest.files()]
     for node in manifest.nodes:
@@ -281,7 +281,7 @@ def _unsafe_paths(manifest: Manifest) -> Iterator[str]:
             yield f"path {path!r} is not a plain relative path"
 
 
-def _duplicates(manifest: Manifest) -> Iterator[str]:
+def _duplicates(manifest: BackupManifest) -> Iterator[str]:
     """Yield a message if the manifest lists a file, an account or a stream twice."""
     keys_by_kind: dict[str, list[object]] = {
         "a file": [file.path for file in manifest.files()],
@@ -293,7 +293,7 @@ def _duplicates(manifest: Manifest) -> Iterator[str]:
             yield f"it lists {kind} twice"
 
 
-def _invalid_names(manifest: Manifest) -> Iterator[str]:
+def _invalid_names(manifest: BackupManifest) -> Iterator[str]:
     """Yield a message for each name of an account, a stream or a consumer that a server would refuse."""
     account_ids = {account.id for account in manifest.accounts}
     names = [*account_ids, *(stream.name for stream in manifest.streams)]
@@ -304,7 +304,7 @@ def _invalid_names(manifest: Manifest) -> Iterator[str]:
             yield f"{name!r} is not a valid name"
 
 
-def _inconsistent_streams(manifest: Manifest) -> Iterator[str]:
+def _inconsistent_streams(manifest: BackupManifest) -> Iterator[str]:
     """Yield a message for each stream that lacks its account, its own configuration or its files."""
     account_ids = {account.id for account in manifest.accounts}
     for stream in manifest.streams:

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, NamedTuple, TypeVar
 from msgspec.structs import replace
 
 from symphony_doctor.formats.patterns import lazy_pattern
-from symphony_doctor.formats.position import FormatError, Position
+from symphony_doctor.formats.position import FilePosition, FormatError
 from symphony_doctor.model.certificate import Certificate, Chain, Signer
 
 if TYPE_CHECKING:
@@ -63,7 +63,9 @@ def parse_der(der: bytes, where: str, others: Iterable[bytes] | None = None) -> 
             return content
         return replace(content, chain=_chain(certificate, islice(others, _MAX_SIGNERS)))
     except _parse_errors() as error:
-        raise FormatError(Position(where, 1, 1), "a certificate", f"something else ({type(error).__name__})") from None
+        raise FormatError(
+            FilePosition(where, 1, 1), "a certificate", f"something else ({type(error).__name__})"
+        ) from None
 
 
 def parse_pem(data: bytes, where: str) -> Certificate:
@@ -74,13 +76,13 @@ def parse_pem(data: bytes, where: str) -> Certificate:
     start = data.find(_BEGIN)
     end = data.find(_END, start)
     if start < 0 or end < 0:
-        raise FormatError(Position(where, 1, 1), "a PEM block CERTIFICATE", "none")
+        raise FormatError(FilePosition(where, 1, 1), "a PEM block CERTIFICATE", "none")
     line = data.count(b"\n", 0, start) + 1
     try:
         certificate = x509.load_pem_x509_certificate(data[start : end + len(_END)])
         der = certificate.public_bytes(Encoding.DER)
     except (ValueError, x509.InvalidVersion):
-        raise FormatError(Position(where, line, 1), "a certificate in PEM", "a damaged block") from None
+        raise FormatError(FilePosition(where, line, 1), "a certificate in PEM", "a damaged block") from None
     rest_of_chain = _der_blocks(data[end:])
     return parse_der(der, where, rest_of_chain)
 
@@ -92,7 +94,9 @@ def parse_signers(data: bytes, where: str) -> tuple[Signer, ...]:
     try:
         return tuple(map(_signer, x509.load_pem_x509_certificates(data)))
     except _parse_errors() as error:
-        raise FormatError(Position(where, 1, 1), "certificates", f"something else ({type(error).__name__})") from None
+        raise FormatError(
+            FilePosition(where, 1, 1), "certificates", f"something else ({type(error).__name__})"
+        ) from None
 
 
 def find_signer(data: bytes, wanted: Signer) -> Signer | None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import codecs
 from typing import Final
 
-from symphony_doctor.formats.position import FormatError, Position
+from symphony_doctor.formats.position import FilePosition, FormatError
 
 HEAD: Final = 16
 """Bytes at the beginning of a file that tell its encoding."""
@@ -49,4 +49,4 @@ def refuse_wide(data: bytes, file: str) -> None:
         is_marked = data.startswith(tuple(mark for mark, _ in _MARKS))
         without_byte_order = encoding[:-2]
         found = f"a byte order mark of {without_byte_order}" if is_marked else f"text in {without_byte_order}"
-        raise FormatError(Position(file, 1, 1), "text in UTF-8", found)
+        raise FormatError(FilePosition(file, 1, 1), "text in UTF-8", found)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from symphony_doctor.formats.patterns import lazy_pattern
-from symphony_doctor.model.client_path import SCHEMES, Endpoint, Protocol
+from symphony_doctor.model.client_path import SCHEMES, ClientEndpoint, Protocol
 
 _URL = lazy_pattern(
     r"(?a)(?:(?P<scheme>[A-Za-z]+)://)?(?P<host>[\w.-]{1,253}|\[[0-9A-Fa-f:.]{2,45}\])(?::(?P<port>\d{1,5}))?"
@@ -12,7 +12,7 @@ _URL = lazy_pattern(
 _LAST_PORT = 65535
 
 
-def parse_endpoint(text: str, default_scheme: str = "https") -> Endpoint | None:
+def parse_endpoint(text: str, default_scheme: str = "https") -> ClientEndpoint | None:
     """Parse ``[SCHEME://]HOST[:PORT][/PATH]``. Return ``None`` for anything else, such as a user or a query."""
     url = _URL.fullmatch(text.strip())
     if url is None:
@@ -30,4 +30,4 @@ def parse_endpoint(text: str, default_scheme: str = "https") -> Endpoint | None:
     is_nats_with_path = protocol is Protocol.NATS and bool(path)
     if not is_port_valid or is_nats_with_path:
         return None
-    return Endpoint(protocol, url["host"].strip("[]").lower(), port, tls, path)
+    return ClientEndpoint(protocol, url["host"].strip("[]").lower(), port, tls, path)

@@ -19,7 +19,7 @@ import msgspec
 from msgspec import Meta, Struct
 
 from symphony_doctor.formats.json_places import text_of
-from symphony_doctor.formats.position import FormatError, Position
+from symphony_doctor.formats.position import FilePosition, FormatError
 
 TomlPath: TypeAlias = tuple[str | int, ...]
 """The keys that lead to a value; in a list, the index."""
@@ -135,23 +135,23 @@ def _read_toml(text: str, file: str) -> dict[str, Any]:
     lines = text.split("\n")
     for number, content in enumerate(lines, 1):
         if content.count(".") > _MAX_DOTS:
-            raise FormatError(Position(file, number, 1), f"at most {_MAX_DOTS:,} dots in a line", "more")
+            raise FormatError(FilePosition(file, number, 1), f"at most {_MAX_DOTS:,} dots in a line", "more")
     try:
         return tomllib.loads(text)
     except tomllib.TOMLDecodeError as error:
         raise _syntax_error(str(error), lines, file) from None
     except (RecursionError, ValueError):
         # nested too deeply, or a number with more digits than Python reads
-        raise FormatError(Position(file, 1, 1), "TOML with fewer levels and shorter numbers", "more") from None
+        raise FormatError(FilePosition(file, 1, 1), "TOML with fewer levels and shorter numbers", "more") from None
 
 
 def _syntax_error(message: str, lines: list[str], file: str) -> FormatError:
     """Convert an error message of tomllib. Before Python 3.14, only the message has the position."""
     place = _ERROR_POSITION.search(message)
     if place and place[1]:
-        position = Position(file, int(place[1]), int(place[2]))
+        position = FilePosition(file, int(place[1]), int(place[2]))
     else:
-        position = Position(file, len(lines), len(lines[-1]) + 1)  # the end of the file
+        position = FilePosition(file, len(lines), len(lines[-1]) + 1)  # the end of the file
     reason = _ERROR_POSITION.sub("", message)
     return FormatError(position, "valid TOML", f"an error: {reason[:1].lower()}{reason[1:]}")
 
@@ -285,7 +285,7 @@ _GROUPS: Final = (("nodes", "servers"), ("creds", "nkey", "context"), ("tlscert"
 _KEYS: Final = {name: name.replace("_", "-") for name in Profile.__struct_fields__}
 
 
-class Choice(Struct, frozen=True):
+class SelectedProfile(Struct, frozen=True):
     """An inventory with its selected profile, if any."""
 
     file: InventoryFile
@@ -338,10 +338,10 @@ class Choice(Struct, frozen=True):
         return (profile, path) if is_set_in_profile else self._tables[0]
 
 
-def choose(file: InventoryFile, profile: str | None) -> Choice:
+def choose(file: InventoryFile, profile: str | None) -> SelectedProfile:
     """Select a profile, or the top level for ``None``. Raises ``InventoryError`` for an unknown profile."""
     profiles = tuple(file.inventory.profiles)
     if profile is not None and profile not in profiles:
         hint = suggest(profile, profiles) if profiles else "the file has no profiles"
         raise InventoryError(file.name, f"unknown profile {profile!r}: {hint}")
-    return Choice(file, profile)
+    return SelectedProfile(file, profile)

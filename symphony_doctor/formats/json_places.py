@@ -16,7 +16,7 @@ from msgspec import Struct, field
 
 from symphony_doctor.formats.encodings import refuse_wide
 from symphony_doctor.formats.patterns import lazy_pattern
-from symphony_doctor.formats.position import FormatError, Position
+from symphony_doctor.formats.position import FilePosition, FormatError
 
 Scalar = str | int | float | bool | None
 
@@ -50,7 +50,7 @@ class Leaf(Struct, frozen=True):
     path: tuple[str, ...]
     value: Scalar
     spelling: str
-    position: Position
+    position: FilePosition
 
     def __repr__(self) -> str:
         """Omit the value, which may be a secret."""
@@ -80,7 +80,7 @@ def text_of(raw: bytes, file: str) -> tuple[str, bool]:
     Raises ``FormatError`` if the file is too large, or at the position of the first byte that is not UTF-8.
     """
     if len(raw) > MAX_SIZE:
-        raise FormatError(Position(file, 1, 1), f"at most {MAX_SIZE} bytes", f"{len(raw)} bytes")
+        raise FormatError(FilePosition(file, 1, 1), f"at most {MAX_SIZE} bytes", f"{len(raw)} bytes")
     has_mark = raw.startswith(_BYTE_ORDER_MARK)
     # raises for a file in UTF-16 or UTF-32
     refuse_wide(raw, file)
@@ -93,7 +93,7 @@ def text_of(raw: bytes, file: str) -> tuple[str, bool]:
     line = valid_text.count("\n") + 1
     line_start = valid_text.rfind("\n") + 1
     column = len(valid_text) - line_start + 1
-    raise FormatError(Position(file, line, column), "text in UTF-8", f"the byte 0x{invalid_byte:02x}")
+    raise FormatError(FilePosition(file, line, column), "text in UTF-8", f"the byte 0x{invalid_byte:02x}")
 
 
 def json_or_none(text: str | bytes) -> object:
@@ -254,9 +254,9 @@ class _Reader:
     def _is_at(self, character: str) -> bool:
         return self._text.startswith(character, self._offset)
 
-    def _position(self, offset: int) -> Position:
+    def _position(self, offset: int) -> FilePosition:
         line = bisect.bisect_right(self._line_starts, offset)
-        return Position(self._file, line, offset - self._line_starts[line - 1] + 1)
+        return FilePosition(self._file, line, offset - self._line_starts[line - 1] + 1)
 
     def _fail(self, expected: str, error_offset: int | None = None, found: str | None = None) -> NoReturn:
         """Raise ``FormatError``, by default at the current offset and with the character there as what was found."""

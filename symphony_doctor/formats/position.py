@@ -11,7 +11,7 @@ NOT_JSON: Final = (msgspec.MsgspecError, UnicodeDecodeError, RecursionError)
 """Exceptions that msgspec raises for invalid JSON, including invalid UTF-8 and excessive nesting."""
 
 
-class Position(Struct, frozen=True, order=True):
+class FilePosition(Struct, frozen=True, order=True):
     """A place in a file; line and column count from 1."""
 
     file: str
@@ -26,7 +26,7 @@ class Position(Struct, frozen=True, order=True):
 class FormatError(Exception):
     """A syntax error with its position, and the expected and found kinds of text. It never quotes a value."""
 
-    def __init__(self, position: Position, expected: str, found: str) -> None:
+    def __init__(self, position: FilePosition, expected: str, found: str) -> None:
         super().__init__(f"{position}: expected {expected}, found {found}")
         self.position = position
         self.expected = expected

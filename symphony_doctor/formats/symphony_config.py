@@ -18,7 +18,7 @@ from symphony_doctor.formats import json_places, symphony_values
 from symphony_doctor.formats.json_places import Index, Leaf, Scalar
 from symphony_doctor.formats.nats import nkey
 from symphony_doctor.formats.nats.jwt import Jwt, JwtError, decode
-from symphony_doctor.formats.position import FormatError, Position
+from symphony_doctor.formats.position import FilePosition, FormatError
 from symphony_doctor.formats.secrets import find as secret_values
 from symphony_doctor.formats.secrets import harmless
 from symphony_doctor.formats.secrets.find import FINGERPRINT, jwts
@@ -31,7 +31,7 @@ Fingerprint = Callable[[str], str]
 Path = tuple[str, ...]
 
 
-class Setting(Struct, frozen=True):
+class ParsedSetting(Struct, frozen=True):
     """One leaf of the file; `path` has its keys, indexes of lists as text.
 
     `value` is None for null, for an empty object or list, and for a secret. `display` is its normalised JSON, so equal
@@ -42,20 +42,20 @@ class Setting(Struct, frozen=True):
     path: Path
     value: Scalar
     display: str
-    position: Position
+    position: FilePosition
     secret: bool = False
 
 
-class SymphonyConfig(Struct, frozen=True):
+class ParsedSymphonyConfig(Struct, frozen=True):
     """The settings of the file, and the identities in them, each in its order. A user's JWT is secret, and left out."""
 
-    settings: tuple[Setting, ...]
+    settings: tuple[ParsedSetting, ...]
     operators: tuple[Located[Jwt], ...]
     accounts: tuple[Located[Jwt], ...]
     seeds: tuple[SeedReference, ...]
 
 
-def parse(raw: bytes, file: str, fingerprint: Fingerprint) -> SymphonyConfig:
+def parse(raw: bytes, file: str, fingerprint: Fingerprint) -> ParsedSymphonyConfig:
     """Read the file; `file` is its name for positions. Raises FormatError and nothing else.
 
     `fingerprint` is called with every secret, and with each secret part of a longer value.
@@ -69,7 +69,7 @@ def parse(raw: bytes, file: str, fingerprint: Fingerprint) -> SymphonyConfig:
         tokens += [Located(jwt, where) for jwt in _tokens(text)]
         seeds += _seeds(text, where)
     paths = _masked_paths(leaves, fingerprint)
-    return SymphonyConfig(
+    return ParsedSymphonyConfig(
         settings=tuple(_setting(leaf, path, fingerprint) for leaf, path in zip(leaves, paths, strict=True)),
         operators=tuple(token for token in tokens if token.value.kind == "operator"),
         accounts=tuple(token for token in tokens if token.value.kind == "account"),
@@ -88,7 +88,7 @@ def storage_location(raw: bytes) -> str:
     return location if isinstance(location, str) and location.isprintable() else ""
 
 
-def _setting(leaf: Leaf, path: Path, fingerprint: Fingerprint) -> Setting:
+def _setting(leaf: Leaf, path: Path, fingerprint: Fingerprint) -> ParsedSetting:
     """Convert a leaf to a setting without secrets. ``path`` is its key path, with secret keys masked already.
 
     A value stays readable only if it is empty, is public by its form, or has a shape that the allowlist permits for
@@ -96,16 +96,16 @@ def _setting(leaf: Leaf, path: Path, fingerprint: Fingerprint) -> Setting:
     """
     # the arguments of a Setting are: its path, its value (None for a secret), the text to display, its position
     if leaf.value is None or leaf.value == "":
-        return Setting(path, leaf.value, leaf.spelling, leaf.position)
+        return ParsedSetting(path, leaf.value, leaf.spelling, leaf.position)
     is_text = isinstance(leaf.value, str)
     text = leaf.value if isinstance(leaf.value, str) else leaf.spelling
     if is_text and secret_values.is_public(text):
-        return Setting(path, leaf.value, _jwt_summary(text) or leaf.spelling, leaf.position)
+        return ParsedSetting(path, leaf.value, _jwt_summary(text) or leaf.spelling, leaf.position)
 
     display = _masked_display(leaf, text, fingerprint)
     if display is None:
-        return Setting(path, leaf.value, leaf.spelling, leaf.position)
-    return Setting(path, None, display, leaf.position, secret=True)
+        return ParsedSetting(path, leaf.value, leaf.spelling, leaf.position)
+    return ParsedSetting(path, None, display, leaf.position, secret=True)
 
 
 def _masked_display(leaf: Leaf, text: str, fingerprint: Fingerprint) -> str | None:

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from difflib import get_close_matches
 from typing import Final
 
-from symphony_doctor.formats.secrets.harmless import Block
+from symphony_doctor.formats.secrets.harmless import SettingGroup
 from symphony_doctor.formats.symphony_values import DOCUMENTED
 from symphony_doctor.model.configuration import SymphonyConfig
 
@@ -18,7 +18,7 @@ def misspelt_symphony_keys(config: SymphonyConfig) -> Iterator[tuple[str, str]]:
     """Yield the keys that nearly equal a documented one which the file lacks, each with that key."""
     keys = [setting.key.lower().partition(".") for setting in config.settings]
     for block, rule in DOCUMENTED.known.items():
-        documented = set(rule.known) if isinstance(rule, Block) else set()
+        documented = set(rule.known) if isinstance(rule, SettingGroup) else set()
         documented.update(_DOCUMENTED_SECRETS.get(block, ()))
         present = {key for own_block, _, key in keys if own_block == block}
         for key in sorted(present - documented):

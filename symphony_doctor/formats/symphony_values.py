@@ -12,24 +12,24 @@ from typing import Final
 
 from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.formats.secrets.find import sounds_secret
-from symphony_doctor.formats.secrets.harmless import Block, Rule, Shape, every, is_key_name
+from symphony_doctor.formats.secrets.harmless import Rule, SettingGroup, Shape, every, is_key_name
 from symphony_doctor.formats.secrets.names import word_set
 
-DOCUMENTED: Final = Block(
+DOCUMENTED: Final = SettingGroup(
     {
-        "naming": Block(every(Shape.NAME, "product short byline support_contact")),
-        "network": Block({"uiport": Shape.PORT}),
-        "oidc": Block(
+        "naming": SettingGroup(every(Shape.NAME, "product short byline support_contact")),
+        "network": SettingGroup({"uiport": Shape.PORT}),
+        "oidc": SettingGroup(
             {
                 "issuer": Shape.ADDRESS,
                 **every(Shape.IDENTIFIER, "clientid uiclientid apiclientid"),
                 **every(Shape.FLAG, "tls_skip_verify enabled"),
             }
         ),
-        "rbac": Block(
+        "rbac": SettingGroup(
             {**every(Shape.NAME, "groups_claim default_role admin_group admin_subject"), "bootstrap": Shape.FLAG}
         ),
-        "storage": Block({"location": Shape.PATH}),
+        "storage": SettingGroup({"location": Shape.PATH}),
     }
 )
 
@@ -144,7 +144,7 @@ def rule_of(names: tuple[str, ...]) -> tuple[Shape, ...]:
     """Return the shapes in which a value may be shown. ``names`` is its key path without list indexes."""
     rule: Rule = DOCUMENTED
     for name in names:
-        rule = rule.inside(name) if isinstance(rule, Block) else None
+        rule = rule.inside(name) if isinstance(rule, SettingGroup) else None
     if isinstance(rule, Shape):
         return (rule,)
     return _shapes(names[-1]) if names and all(map(_is_group, names[:-1])) else ()

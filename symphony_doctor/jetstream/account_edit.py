@@ -26,11 +26,11 @@ from symphony_doctor.formats.nats.jwt_change import (
 )
 from symphony_doctor.formats.nats.jwt_merge import merged_claims
 from symphony_doctor.jetstream.account_watch import UpdateWatch, watching_updates
-from symphony_doctor.jetstream.client import JetStream
-from symphony_doctor.jetstream.resolvers import DELETE, Copies, look_up, push, read_copies
+from symphony_doctor.jetstream.client import JetStreamClient
+from symphony_doctor.jetstream.resolvers import DELETE, ResolverCopies, look_up, push, read_copies
 from symphony_doctor.model.action import RepairFailed
 
-Change = Callable[[Jwt], Jwt]
+JwtEditFunction = Callable[[Jwt], Jwt]
 """Applies the doctor's change to a JWT. It returns the same object if that needs none."""
 
 Send = Callable[[], Awaitable[object]]
@@ -61,7 +61,7 @@ class _PushArguments(Struct, frozen=True):
 
     jwt: Jwt
     servers: int
-    change: Change
+    change: JwtEditFunction
     seeds: Mapping[str, str]
     send: Send | None
 
@@ -72,7 +72,7 @@ class _PushArguments(Struct, frozen=True):
 
 @asynccontextmanager
 async def editing(
-    system: JetStream, account: str, trusted: Collection[str] = (), ended: EndedEdits | None = None
+    system: JetStreamClient, account: str, trusted: Collection[str] = (), ended: EndedEdits | None = None
 ) -> AsyncIterator[AccountEdit]:
     """Watch for other programs' updates of an account, and yield an edit that reads and pushes its JWT.
 
@@ -130,7 +130,7 @@ class EndedEdits:
 class AccountEdit:
     """One change of an account's JWT. ``editing`` makes it."""
 
-    def __init__(self, system: JetStream, watch: UpdateWatch, trusted: Collection[str]) -> None:
+    def __init__(self, system: JetStreamClient, watch: UpdateWatch, trusted: Collection[str]) -> None:
         self._system = system
         self._watch = watch
         self._trusted = trusted
@@ -141,7 +141,7 @@ class AccountEdit:
         self._may_have_lost_update = False
         self._last_push: _PushArguments | None = None
 
-    async def read(self) -> Copies:
+    async def read(self) -> ResolverCopies:
         """Return the account's JWT as each resolver has it. If updates arrive meanwhile, read again, a few times."""
         watch = self._watch
         copies = await self._read_once()
@@ -157,7 +157,7 @@ class AccountEdit:
         self,
         jwt: Jwt,
         servers: int,
-        change: Change = _unchanged,
+        change: JwtEditFunction = _unchanged,
         seeds: Mapping[str, str] | None = None,
         send: Send | None = None,
     ) -> None:
@@ -190,7 +190,7 @@ class AccountEdit:
             with suppress(JwtChangeError, RepairFailed):
                 await self._push_or_report(self._last_push)
 
-    async def _read_once(self) -> Copies:
+    async def _read_once(self) -> ResolverCopies:
         """Read the copies, and forget the earlier updates that every resolver has stored or replaced."""
         updates = self._watch.updates
         count_before_read = len(updates)

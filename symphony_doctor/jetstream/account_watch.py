@@ -11,14 +11,14 @@ from nats.aio.subscription import Subscription
 
 from symphony_doctor.formats.nats.jwt import Jwt, JwtError, decode
 from symphony_doctor.formats.nats.jwt_change import named_accounts
-from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.jetstream.client import JetStreamClient
 from symphony_doctor.jetstream.resolvers import DELETE, update_subjects
 
 
 class UpdateWatch:
     """The foreign ``updates`` of one account in the order of their arrival, and a ``deletion`` that followed them."""
 
-    def __init__(self, system: JetStream, account: str) -> None:
+    def __init__(self, system: JetStreamClient, account: str) -> None:
         self.account = account
         self.updates: list[Jwt] = []
         self.deletion = b""
@@ -63,7 +63,7 @@ class UpdateWatch:
 
 
 @asynccontextmanager
-async def watching_updates(system: JetStream, account: str) -> AsyncIterator[UpdateWatch]:
+async def watching_updates(system: JetStreamClient, account: str) -> AsyncIterator[UpdateWatch]:
     """Subscribe to all subjects on which resolvers accept a change of the account. Raises ``RequestFailed``."""
     watch = UpdateWatch(system, account)
     async with AsyncExitStack() as stack:

@@ -22,12 +22,12 @@ from symphony_doctor.formats.nats.api_responses import (
     Config,
     ConsumerInfo,
     ErrorResponse,
-    Message,
-    Page,
+    ListPage,
     Replicated,
+    StoredStreamMessage,
     StreamInfo,
 )
-from symphony_doctor.jetstream.connection import WINDOW, Connection
+from symphony_doctor.jetstream.connection import BROADCAST_TIMEOUT_SECONDS, AccountConnection
 from symphony_doctor.jetstream.errors import TEMPORARY, Code, RequestFailed, RequestUncertain, ignoring
 from symphony_doctor.model import timing
 from symphony_doctor.polling import poll
@@ -47,7 +47,7 @@ _ANSWERED_BY_LEADER: Final = ("$JS.API.STREAM.INFO.", "$JS.API.CONSUMER.INFO.")
 
 
 class _StoredMessageResponse(Struct):
-    message: Message
+    message: StoredStreamMessage
 
 
 def encode(body: object) -> bytes:
@@ -97,7 +97,7 @@ def _attempts(patience: float, response_seconds: float) -> poll:
     return poll(seconds, every=min(0.25, response_seconds / 4))
 
 
-class JetStream(Connection, frozen=True):
+class JetStreamClient(AccountConnection, frozen=True):
     """The JetStream API of one account. With the system account, also the monitoring of all servers."""
 
     before_change: Callable[[], None] = lambda: None
@@ -106,7 +106,7 @@ class JetStream(Connection, frozen=True):
     server_versions: frozenset[str] = frozenset()
     """the known versions in the cluster; a response has only that of the leader"""
 
-    def for_new_streams(self) -> JetStream:
+    def for_new_streams(self) -> JetStreamClient:
         """Return a client that soon asks again for a stream or a consumer: none responds before its first election."""
         return replace(self, first_wait=0.2)
 
@@ -180,7 +180,9 @@ class JetStream(Connection, frozen=True):
         self.before_change()
         return decode(await self.request(subject, data, headers), kind, subject)
 
-    async def pages(self, subject: str, kind: type[Page[T]], patience: float = PATIENCE) -> tuple[list[T], list[str]]:
+    async def pages(
+        self, subject: str, kind: type[ListPage[T]], patience: float = PATIENCE
+    ) -> tuple[list[T], list[str]]:
         """Read all pages of a list. Return its streams or consumers, and the names of those that did not respond."""
         items = list[T]()
         unanswered_names = list[str]()
@@ -194,7 +196,11 @@ class JetStream(Connection, frozen=True):
                 return items, unanswered_names
 
     async def read_all(
-        self, subject: str, body: object, enough: Callable[[list[bytes]], bool], seconds: float = WINDOW
+        self,
+        subject: str,
+        body: object,
+        enough: Callable[[list[bytes]], bool],
+        seconds: float = BROADCAST_TIMEOUT_SECONDS,
     ) -> list[bytes]:
         """Ask all servers. Return the responses when there are ``enough``, or after ``seconds``."""
         with ignoring(Code.NO_RESPONDERS):
@@ -206,7 +212,9 @@ class JetStream(Connection, frozen=True):
     async def change_all(self, subject: str, body: object, count: int) -> tuple[int, list[str]]:
         """Send a change to ``count`` servers, once. Return how many confirm it, and the reason of each refusal."""
         self.before_change()
-        responses = await self.broadcast(subject, encode(body), lambda got: len(got) >= count, WINDOW, repeats=False)
+        responses = await self.broadcast(
+            subject, encode(body), lambda got: len(got) >= count, BROADCAST_TIMEOUT_SECONDS, repeats=False
+        )
         refusals = []
         for response in responses:
             try:
@@ -221,7 +229,7 @@ class JetStream(Connection, frozen=True):
         kind: type[T],
         options: Mapping[str, Any] | None = None,
         enough: Callable[[dict[str, T | None]], bool] = lambda _: False,
-        seconds: float = WINDOW,
+        seconds: float = BROADCAST_TIMEOUT_SECONDS,
     ) -> dict[str, T | None]:
         """Query a monitoring endpoint of all servers. Return the data by server name, with ``None`` for an error.
 
@@ -249,7 +257,7 @@ class JetStream(Connection, frozen=True):
 
     async def stream_names(self, patience: float = PATIENCE) -> list[str]:
         """Return the streams that the meta leader knows."""
-        names, _ = await self.pages(STREAM_NAMES, Page[str], patience)
+        names, _ = await self.pages(STREAM_NAMES, ListPage[str], patience)
         return names
 
     async def stream(self, name: str, patience: float = PATIENCE) -> StreamInfo:
@@ -317,7 +325,7 @@ class JetStream(Connection, frozen=True):
         with ignoring(Code.NO_STREAM):
             await self.change(f"$JS.API.STREAM.DELETE.{name}", object, outcome=is_deleted)
 
-    async def message(self, stream: str, which: int | str, *, next_of: str = "") -> Message | None:
+    async def message(self, stream: str, which: int | str, *, next_of: str = "") -> StoredStreamMessage | None:
         """Return a message by its sequence, or the last one of a subject; ``None`` if it does not exist.
 
         With the subject ``next_of``, return its first message from that sequence on.
@@ -333,7 +341,7 @@ class JetStream(Connection, frozen=True):
         """Return all consumers of a stream, without the internal ones that servers create for mirrors."""
         unanswered_names: list[str] = []
         async for _ in poll(PATIENCE):
-            consumers, unanswered_names = await self.pages(f"$JS.API.CONSUMER.LIST.{stream}", Page[ConsumerInfo])
+            consumers, unanswered_names = await self.pages(f"$JS.API.CONSUMER.LIST.{stream}", ListPage[ConsumerInfo])
             if not unanswered_names:
                 return tuple(consumer for consumer in consumers if not consumer.config.get("direct"))
         raise RequestFailed(f"cannot list the consumers: no response for {', '.join(unanswered_names)}")

@@ -13,7 +13,7 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from symphony_doctor.formats.nats.api_responses import Config, StreamInfo
-from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.jetstream.client import JetStreamClient
 from symphony_doctor.jetstream.errors import RequestFailed
 
 TRIAL: Final = "symphony-doctor-trial-"
@@ -45,7 +45,7 @@ def has_own_subjects(config: Mapping[str, Any]) -> bool:
     return any(subject.startswith(_OWN_SUBJECTS) for subject in config.get("subjects") or ())
 
 
-async def close_stream(client: JetStream, config: Config) -> StreamInfo:
+async def close_stream(client: JetStreamClient, config: Config) -> StreamInfo:
     """Apply a ``closed`` configuration, and return the stream once it has stored the last message that it accepted.
 
     Raises ``RequestFailed`` if a client changes the stream's subjects meanwhile.

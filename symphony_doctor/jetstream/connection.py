@@ -16,10 +16,10 @@ from nats.aio.subscription import Subscription
 from symphony_doctor.jetstream.errors import Code, RequestFailed, RequestUncertain
 from symphony_doctor.sources.nats.client import publish_with_header_block, server_max_payload
 
-RESPONSE: Final = 5.0
+RESPONSE_TIMEOUT_SECONDS: Final = 5.0
 """Seconds to wait for one response. The meta leader collects a list for up to 4 s."""
 
-WINDOW: Final = 3.0
+BROADCAST_TIMEOUT_SECONDS: Final = 3.0
 """Seconds to wait for the responses of all servers."""
 
 
@@ -61,11 +61,11 @@ class Renewal:
                 self.client = successor or self.client
 
 
-class Connection(Struct, frozen=True):
+class AccountConnection(Struct, frozen=True):
     """A connection to one account, which waits ``seconds`` for a response. Only a ``renewal`` reconnects."""
 
     first: Client
-    seconds: float = RESPONSE
+    seconds: float = RESPONSE_TIMEOUT_SECONDS
     renewal: Renewal | None = None
 
     @property
@@ -186,7 +186,7 @@ class Connection(Struct, frozen=True):
         server. After ``seconds``, or if the connection is lost, the result is that of the attempt with most responses.
         """
         # for each attempt: the seconds without a response after which it is given up
-        max_silences = (min(seconds / 2, RESPONSE), seconds) if repeats else (seconds,)
+        max_silences = (min(seconds / 2, RESPONSE_TIMEOUT_SECONDS), seconds) if repeats else (seconds,)
         responses_by_reply: dict[str, list[bytes]] = {}
         with suppress(RequestUncertain):
             async with self.inbox(subject, ".*") as inbox, asyncio.timeout(seconds):

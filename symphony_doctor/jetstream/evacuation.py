@@ -6,8 +6,8 @@ what has a quorum elsewhere, so the rest is prepared here:
 - A stream that cannot have three replicas is moved (``move``).
 - A consumer with one replica gets those of its stream (``replicate_consumers``). Before 2.15 the removal would give it
   two empty ones, which can outvote it (jetstream_cluster.go, removePeerFromStreamLocked).
-- An interest stream has limits retention while it gets a new replica (``hold``), as it has while it is scaled.
-  ``scaling.scale`` ends that.
+- An interest stream has limits retention while it gets a new replica (``protect_before_replacement``), as it has while
+  it is scaled. ``scaling.scale`` ends that.
 """
 
 from __future__ import annotations
@@ -19,14 +19,25 @@ from msgspec.structs import asdict, replace
 
 from symphony_doctor.formats.nats.api_responses import ConsumerInfo, StreamInfo
 from symphony_doctor.jetstream import scaling
-from symphony_doctor.jetstream.client import JetStream, until
+from symphony_doctor.jetstream.client import JetStreamClient, until
 from symphony_doctor.jetstream.concurrency import first_election
 from symphony_doctor.jetstream.errors import Code, ignoring
 from symphony_doctor.model.action import RepairFailed, RepairRefused
 from symphony_doctor.model.raft import peer_id
-from symphony_doctor.model.scaling_mark import mark_of, unpinned, with_mark, without_mark
+from symphony_doctor.model.scaling_mark import (
+    scaling_note_of,
+    with_scaling_note,
+    without_replica_limit,
+    without_scaling_note,
+)
 from symphony_doctor.safety.removal import MIN_FAULT_TOLERANT
-from symphony_doctor.safety.scaling import hold_obstacle, is_staged, needs_hold, obstacle, stages
+from symphony_doctor.safety.scaling import (
+    is_staged,
+    limits_retention_refusal,
+    must_use_limits_retention,
+    scaling_refusal,
+    stages,
+)
 
 MOVE: Final = "$JS.API.ACCOUNT.STREAM.MOVE"
 
@@ -37,7 +48,7 @@ def peers_of(info: StreamInfo) -> frozenset[str]:
     return frozenset((*leader, *(replica.peer or peer_id(replica.name) for replica in info.cluster.replicas)))
 
 
-async def hold(account: JetStream, stream: str, peer: str) -> None:
+async def protect_before_replacement(account: JetStreamClient, stream: str, peer: str) -> None:
     """Give an interest stream limits retention before its replica on ``peer`` is replaced, if its version needs that.
 
     Otherwise the new replica would drop messages until it has the consumers. Raises ``RepairRefused`` if it is not
@@ -45,14 +56,14 @@ async def hold(account: JetStream, stream: str, peer: str) -> None:
     """
     info = await account.stream(stream)
     # after an earlier call the stream has limits retention, so it needs nothing more
-    if peer not in peers_of(info) or not needs_hold(info.config, info.version):
+    if peer not in peers_of(info) or not must_use_limits_retention(info.config, info.version):
         return
-    if reason := obstacle(info.config, asdict(info.state), info.version):
+    if reason := scaling_refusal(info.config, asdict(info.state), info.version):
         raise RepairRefused(f"stream {stream} cannot get a new replica safely: {reason}")
-    await hold_stream(account, stream)
+    await suspend_interest_retention(account, stream)
 
 
-async def hold_stream(account: JetStream, stream: str) -> None:
+async def suspend_interest_retention(account: JetStreamClient, stream: str) -> None:
     """Give an interest stream limits retention, and note that in its metadata. Leave any other stream as it is.
 
     Raises ``RepairRefused`` if the stream could then discard messages.
@@ -60,36 +71,36 @@ async def hold_stream(account: JetStream, stream: str) -> None:
     info = await account.stream(stream)
     if info.config.get("retention") != "interest":
         return
-    if reason := hold_obstacle(info.config, asdict(info.state)):
+    if reason := limits_retention_refusal(info.config, asdict(info.state)):
         raise RepairRefused(reason)
-    mark = mark_of(info.config) or scaling.new_mark(info)
-    await account.update_stream(with_mark(info.config, replace(mark, is_held=True)))
+    mark = scaling_note_of(info.config) or scaling.new_mark(info)
+    await account.update_stream(with_scaling_note(info.config, replace(mark, is_held=True)))
 
 
-async def release_stream(account: JetStream, stream: str) -> None:
-    """Give a stream its interest retention back after ``hold_stream``, also after that of an interrupted command.
+async def restore_interest_retention(account: JetStreamClient, stream: str) -> None:
+    """Give a stream its interest retention back, also if an interrupted command had suspended it.
 
     All replicas must have the consumers by now. Raises ``RepairRefused`` for a stream whose scaling was interrupted,
     because that has more to finish.
     """
     info = await account.stream(stream)
-    # ``hold_stream`` and a scaling leave this note in the metadata; without it, there is nothing to undo
-    mark = mark_of(info.config)
+    # ``suspend_interest_retention`` and a scaling leave this note in the metadata; without it, there is nothing to undo
+    mark = scaling_note_of(info.config)
     if mark is None:
         return
     # a scaling keeps ("pins") consumers at one replica until it ends
     has_pinned_consumers = any(
-        unpinned(consumer.config) != consumer.config for consumer in await account.consumers(stream)
+        without_replica_limit(consumer.config) != consumer.config for consumer in await account.consumers(stream)
     )
     if has_pinned_consumers or mark.replicas != info.replicas:
         raise RepairRefused(f"the scaling of stream {stream} is not finished")
     # read again, because an update replaces the whole configuration
     info = await account.stream(stream)
     # removing the note also restores the retention
-    await account.update_stream(without_mark(info.config))
+    await account.update_stream(without_scaling_note(info.config))
 
 
-async def move(account: JetStream, system: JetStream, key: str, stream: str, server: str) -> None:
+async def move(account: JetStreamClient, system: JetStreamClient, key: str, stream: str, server: str) -> None:
     """Move a stream of the account ``key`` with its consumers from a running server to one that the meta leader picks.
 
     The server keeps its replica until the new one is current. A move that is already under way is only awaited. Raises
@@ -120,14 +131,16 @@ async def move(account: JetStream, system: JetStream, key: str, stream: str, ser
     await scaling.settle_consumers(account, info)
 
 
-async def _request_move(account: JetStream, system: JetStream, key: str, info: StreamInfo, server: str) -> None:
+async def _request_move(
+    account: JetStreamClient, system: JetStreamClient, key: str, info: StreamInfo, server: str
+) -> None:
     """Check that a stream can get a new replica safely, prepare it, and ask the meta leader to move it off a server.
 
     A lost response is ignored, because the caller watches for the effect. Raises ``RepairRefused``.
     """
     stream = info.name
     # the reason why a new replica could lose data, if there is one
-    if reason := obstacle(info.config, asdict(info.state), info.version):
+    if reason := scaling_refusal(info.config, asdict(info.state), info.version):
         raise RepairRefused(f"stream {stream} cannot be moved safely: {reason}")
     # one stream at a time may get its first peers, because a busy peer can miss the election
     async with first_election():
@@ -135,12 +148,12 @@ async def _request_move(account: JetStream, system: JetStream, key: str, info: S
             # raises while messages arrive from sources
             await scaling.check_sources_idle(account, info)
         # an interest stream may need limits retention, or its new replica would drop messages
-        await hold(account, stream, peer_id(server))
+        await protect_before_replacement(account, stream, peer_id(server))
         with ignoring(Code.NO_RESPONSE):
             await system.change(f"{MOVE}.{key}.{stream}", object, {"server": server})
 
 
-async def replicate_consumers(account: JetStream, stream: str, names: Collection[str], dead: str = "") -> None:
+async def replicate_consumers(account: JetStreamClient, stream: str, names: Collection[str], dead: str = "") -> None:
     """Give the named consumers of a stream as many replicas as the stream has, if they have one or two.
 
     ``dead`` is the id of a peer that is down. Its replicas are not waited for.
@@ -160,7 +173,7 @@ async def replicate_consumers(account: JetStream, stream: str, names: Collection
             await _raise_consumer(account, info, name, dead)
 
 
-async def _consumer_to_raise(account: JetStream, stream: str, name: str) -> ConsumerInfo | None:
+async def _consumer_to_raise(account: JetStreamClient, stream: str, name: str) -> ConsumerInfo | None:
     """Return a consumer if it exists, and has too few replicas to tolerate a failure."""
     consumer = await account.find_consumer(stream, name, scaling.SETTLE)
     if consumer is None:
@@ -169,7 +182,7 @@ async def _consumer_to_raise(account: JetStream, stream: str, name: str) -> Cons
     return consumer if min(consumer.members, configured) < MIN_FAULT_TOLERANT else None
 
 
-async def _raise_consumer(account: JetStream, info: StreamInfo, name: str, dead_peer: str) -> None:
+async def _raise_consumer(account: JetStreamClient, info: StreamInfo, name: str, dead_peer: str) -> None:
     """Give one consumer the replica count of its stream, and wait for its replicas, except that on ``dead_peer``.
 
     If the server version needs intermediate counts, it passes through them, unless a peer is dead. A consumer that was
@@ -195,7 +208,7 @@ async def _raise_consumer(account: JetStream, info: StreamInfo, name: str, dead_
         await _settle_consumer(account, stream, name, count, dead_peer)
 
 
-async def _settle_consumer(account: JetStream, stream: str, name: str, replicas: int, dead_peer: str) -> None:
+async def _settle_consumer(account: JetStreamClient, stream: str, name: str, replicas: int, dead_peer: str) -> None:
     """Wait until a consumer has its replicas, all current except that on ``dead_peer``. Raises ``RepairFailed``."""
 
     async def has_settled() -> bool:
@@ -211,7 +224,7 @@ async def _settle_consumer(account: JetStream, stream: str, name: str, replicas:
         raise RepairFailed(f"consumer {name} of stream {stream} does not have {replicas} current replicas")
 
 
-async def await_replacement(account: JetStream, stream: str, peer: str) -> None:
+async def await_replacement(account: JetStreamClient, stream: str, peer: str) -> None:
     """Wait until a stream no longer has a removed peer."""
 
     async def is_replaced() -> bool:

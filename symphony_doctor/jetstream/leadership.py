@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from symphony_doctor.formats.nats.api_responses import Jsz
-from symphony_doctor.jetstream.client import PATIENCE, JetStream, until
+from symphony_doctor.formats.nats.api_responses import JszReport
+from symphony_doctor.jetstream.client import PATIENCE, JetStreamClient, until
 from symphony_doctor.jetstream.errors import TEMPORARY, Code, ignoring
 from symphony_doctor.model import timing
 from symphony_doctor.polling import now
@@ -19,7 +19,13 @@ _STALE_SECONDS: Final = timing.REPLICATION
 
 
 async def move_leader(
-    client: JetStream, stream: str, consumer: str = "", *, to: str = "", away_from: str = "", seconds: float = PATIENCE
+    client: JetStreamClient,
+    stream: str,
+    consumer: str = "",
+    *,
+    to: str = "",
+    away_from: str = "",
+    seconds: float = PATIENCE,
 ) -> bool:
     """Ask leaders to step down until the server ``to`` leads. Return false if that does not happen in ``seconds``.
 
@@ -49,13 +55,13 @@ async def move_leader(
     return bool(await until(check_or_step_down, seconds))
 
 
-async def renew_meta_leader(system: JetStream) -> bool:
+async def renew_meta_leader(system: JetStreamClient) -> bool:
     """Let any other server lead the meta group, and return true on success."""
     leader = await _current_leader(system, stream="", consumer="")
     return bool(leader) and await move_leader(system, "", away_from=leader)
 
 
-async def step_down(client: JetStream, stream: str, consumer: str = "", preferred: str = "") -> None:
+async def step_down(client: JetStreamClient, stream: str, consumer: str = "", preferred: str = "") -> None:
     """Ask the leader of a Raft group to step down, in favour of the server ``preferred`` if one is named.
 
     The group is that of the ``consumer`` if one is named, else that of the ``stream``, else the meta group. Temporary
@@ -79,11 +85,11 @@ async def step_down(client: JetStream, stream: str, consumer: str = "", preferre
         await client.change(subject, object, patience=0)
 
 
-async def _current_leader(client: JetStream, stream: str, consumer: str) -> str:
+async def _current_leader(client: JetStreamClient, stream: str, consumer: str) -> str:
     """Return the leader of a consumer, of a stream, or else of the meta group; empty if none is reported."""
     if not stream:
         # the first response is enough
-        reports = await client.servers(_JSZ, Jsz, enough=bool)
+        reports = await client.servers(_JSZ, JszReport, enough=bool)
         return next((jsz.meta_cluster.leader for jsz in reports.values() if jsz and jsz.meta_cluster), "")
     if consumer:
         info = await client.find_consumer(stream, consumer, patience=0)

@@ -8,8 +8,8 @@
 
 ``client`` is a user of the account that may publish to ``subjects``, and ``system`` one of the system account. Without
 ``Servers`` only leaders are compared, and the caller must report that. ``verify`` waits for leaders and for replicas
-that catch up, makes the safe repairs, and returns the remaining differences. Each ``Difference`` has a sentence in
-``text``. If any remains, a command must not exit with status 0. If the plan changes more than the replicas, edit the
+that catch up, makes the safe repairs, and returns the remaining differences. Each ``LedgerDifference`` has a sentence
+in ``text``. If any remains, a command must not exit with status 0. If the plan changes more than the replicas, edit the
 record to match.
 """
 
@@ -26,27 +26,27 @@ from msgspec.structs import replace
 
 from symphony_doctor.formats.nats.api_responses import AccountDetail, StreamInfo
 from symphony_doctor.jetstream import scaling
-from symphony_doctor.jetstream.client import PATIENCE, STREAM_NAMES, JetStream
+from symphony_doctor.jetstream.client import PATIENCE, STREAM_NAMES, JetStreamClient
 from symphony_doctor.jetstream.concurrency import for_each
 from symphony_doctor.jetstream.errors import FAILURES, RequestFailed
 from symphony_doctor.jetstream.leadership import move_leader, step_down
 from symphony_doctor.model import timing
 from symphony_doctor.model.action import RepairFailed
-from symphony_doctor.model.scaling_mark import mark_of
+from symphony_doctor.model.scaling_mark import scaling_note_of
 from symphony_doctor.polling import poll
 from symphony_doctor.safety.ledger import (
     ConsumerCopy,
-    Difference,
-    Kind,
-    Reading,
-    Record,
+    DifferenceKind,
+    LedgerDifference,
+    LedgerReading,
+    LedgerRecord,
     StreamCopy,
     compare,
     full_limits,
     full_servers,
     has_limits,
     newly_full,
-    original_holder,
+    server_with_original,
 )
 
 T = TypeVar("T")
@@ -69,7 +69,7 @@ def subjects(stream: str) -> tuple[str, ...]:
 class Servers(Struct, frozen=True):
     """A client of the system account, the number of servers that are up, and the seconds for their responses."""
 
-    system: JetStream
+    system: JetStreamClient
     count: int
     seconds: float = 10.0
 
@@ -88,17 +88,17 @@ class Servers(Struct, frozen=True):
 
 
 async def take_record(
-    account: JetStream, key: str, streams: Iterable[str], *, servers: Servers | None = None
-) -> Record:
+    account: JetStreamClient, key: str, streams: Iterable[str], *, servers: Servers | None = None
+) -> LedgerRecord:
     """Record some streams of the account with this public key. Raises ``RepairFailed``.
 
     With ``servers``, the record also lists the servers that are already full.
     """
     copies = await for_each(partial(record_stream, account), streams)
-    return Record(key, tuple(copies), await read_full(account, servers))
+    return LedgerRecord(key, tuple(copies), await read_reached_limits(account, servers))
 
 
-async def record_stream(account: JetStream, stream: str, patience: float = PATIENCE) -> StreamCopy:
+async def record_stream(account: JetStreamClient, stream: str, patience: float = PATIENCE) -> StreamCopy:
     """Record a stream with its consumers. Raises ``RepairFailed``."""
     info = await account.stream(stream, patience)
     # ``consumer_count`` counts only the consumers on the server that responds
@@ -107,7 +107,9 @@ async def record_stream(account: JetStream, stream: str, patience: float = PATIE
     return replace(info, consumer_detail=consumers).as_copy()
 
 
-async def read_full(account: JetStream, servers: Servers | None, *, has_changed: bool = False) -> tuple[str, ...]:
+async def read_reached_limits(
+    account: JetStreamClient, servers: Servers | None, *, has_changed: bool = False
+) -> tuple[str, ...]:
     """Return the storage limits that the account or a server has reached. Raises ``RepairFailed``.
 
     With ``has_changed``, an account with limits is queried again after the new usage has reached all servers.
@@ -115,7 +117,7 @@ async def read_full(account: JetStream, servers: Servers | None, *, has_changed:
     info = await account.read(ACCOUNT_INFO, dict[str, Any])
     if has_changed and has_limits(info):
         await asyncio.sleep(timing.USAGE_UPDATE + _PAUSE_SECONDS)
-        return await read_full(account, servers)
+        return await read_reached_limits(account, servers)
     # JSZ has the same numbers, but a server reads the state of all its streams for it
     varz_by_server = await servers.ask(_VARZ, dict[str, Any]) if servers else {}
     return (*full_limits(info), *full_servers({name: varz for name, varz in varz_by_server.items() if varz}))
@@ -125,16 +127,16 @@ class Ledger(Struct, frozen=True):
     """Comparison of the streams of one account with a record.
 
     With ``allows_deletion``, a deleted stream or consumer is attributed to a client, because the change cannot delete
-    any. ``tell`` receives a message for each repair.
+    any. ``notify`` receives a message for each repair.
     """
 
-    account: JetStream
+    account: JetStreamClient
     servers: Servers | None = None
     allows_deletion: bool = False
-    tell: Callable[[str], None] = lambda _: None
+    notify: Callable[[str], None] = lambda _: None
     seconds: float = SETTLE
 
-    async def verify(self, record: Record, replicas: Mapping[str, int]) -> list[Difference]:
+    async def verify(self, record: LedgerRecord, replicas: Mapping[str, int]) -> list[LedgerDifference]:
         """Compare the streams with a record, make the repairs that lose no data, and return the remaining differences.
 
         ``replicas`` has the expected replica count of each stream whose count was changed on purpose.
@@ -149,7 +151,7 @@ class Ledger(Struct, frozen=True):
             try:
                 return await self._repair_stream(record, recorded, replicas, stream_differences)
             except FAILURES as error:
-                self.tell(f"stream {recorded.name} was not repaired: {error}")
+                self.notify(f"stream {recorded.name} was not repaired: {error}")
                 return True
 
         may_have_changed = await for_each(try_repair, differing_streams)
@@ -157,7 +159,7 @@ class Ledger(Struct, frozen=True):
             return await self.compare(record, replicas)
         return differences
 
-    async def compare(self, record: Record, replicas: Mapping[str, int]) -> list[Difference]:
+    async def compare(self, record: LedgerRecord, replicas: Mapping[str, int]) -> list[LedgerDifference]:
         """Return the differences from a record that persist after the replicas had time to catch up. Change nothing.
 
         Streams that differ are read again for ``seconds``, and for longer while a follower gets closer to its leader. A
@@ -165,7 +167,7 @@ class Ledger(Struct, frozen=True):
         """
         # the part of the record that still differs; each round reads only that
         unsettled = record
-        differences = list[Difference]()
+        differences = list[LedgerDifference]()
         smallest_lags: dict[tuple[str, str], int] = {}
         async for attempt in poll(self.seconds, _PAUSE_SECONDS):
             differences, reading = await self._compare_once(unsettled, replicas)
@@ -178,13 +180,15 @@ class Ledger(Struct, frozen=True):
                 break
         try:
             # the storage limits that are reached now. After a change, the query waits for the new usage to spread
-            reached_limits = await read_full(self.account, self.servers, has_changed=self.seconds > 0)
+            reached_limits = await read_reached_limits(self.account, self.servers, has_changed=self.seconds > 0)
             storage_differences = newly_full(record, reached_limits)
         except RepairFailed as error:
-            storage_differences = [Difference(Kind.UNKNOWN, "", str(error))]
+            storage_differences = [LedgerDifference(DifferenceKind.UNKNOWN, "", str(error))]
         return [*differences, *storage_differences]
 
-    async def _compare_once(self, record: Record, replicas: Mapping[str, int]) -> tuple[list[Difference], Reading]:
+    async def _compare_once(
+        self, record: LedgerRecord, replicas: Mapping[str, int]
+    ) -> tuple[list[LedgerDifference], LedgerReading]:
         """Return the present differences from a record, and the latest reading of its streams.
 
         Clients may write between the responses of two servers. So differences must be confirmed by a second reading.
@@ -196,11 +200,11 @@ class Ledger(Struct, frozen=True):
         second = await self.read(record)
         return compare(record, first, second, replicas, allows_deletion=self.allows_deletion), second
 
-    async def read(self, record: Record) -> Reading:
+    async def read(self, record: LedgerRecord) -> LedgerReading:
         """Return the present copies of the recorded streams."""
         return await self._read(record.account, {stream.name for stream in record.streams})
 
-    async def record(self, key: str, streams: Iterable[str], blocked: Collection[str] = ()) -> Record:
+    async def record(self, key: str, streams: Iterable[str], blocked: Collection[str] = ()) -> LedgerRecord:
         """Record the state of ``streams`` of the account ``key``, for a comparison after a change.
 
         The source is each server's own report, so this works while a server is down. The consumers on that server, and
@@ -224,13 +228,13 @@ class Ledger(Struct, frozen=True):
                     pending_names.remove(name)
             if not pending_names:
                 # the storage limits that are reached already must not count as a difference later
-                reached_limits = await read_full(self.account, self.servers)
-                return Record(key, tuple(recorded), reached_limits)
+                reached_limits = await read_reached_limits(self.account, self.servers)
+                return LedgerRecord(key, tuple(recorded), reached_limits)
             # raises if the connection is lost, which would otherwise look like a missing leader
             self.account.require_open("cannot record the streams")
         raise RepairFailed(f"stream {min(pending_names)} has no leader")
 
-    async def _read(self, key: str, names: set[str]) -> Reading:
+    async def _read(self, key: str, names: set[str]) -> LedgerReading:
         """Read the replicas of some streams of the account ``key``, and find out which of the streams were deleted.
 
         With the system account, every server reports its own replica. Without it, only each leader does. A failed
@@ -257,10 +261,14 @@ class Ledger(Struct, frozen=True):
 
         unreported_names = names - replicas_by_stream.keys()
         await for_each(ask_leader, unreported_names)
-        return Reading(replicas_by_stream, frozenset(deleted_names), has_followers=self.servers is not None)
+        return LedgerReading(replicas_by_stream, frozenset(deleted_names), has_followers=self.servers is not None)
 
     async def _repair_stream(
-        self, record: Record, recorded: StreamCopy, replicas: Mapping[str, int], differences: Sequence[Difference]
+        self,
+        record: LedgerRecord,
+        recorded: StreamCopy,
+        replicas: Mapping[str, int],
+        differences: Sequence[LedgerDifference],
     ) -> bool:
         """Make the repair of one stream that fits its ``differences`` and loses no data. Return false if there is none.
 
@@ -274,9 +282,9 @@ class Ledger(Struct, frozen=True):
         kinds = {difference.kind for difference in differences}
         replica_count = replicas.get(name, recorded.config["num_replicas"])
         # none of these repairs can bring back what is missing altogether
-        if Kind.MISSING in kinds:
+        if DifferenceKind.MISSING in kinds:
             return False
-        lacks_data = bool(kinds & {Kind.MESSAGES, Kind.POSITION})
+        lacks_data = bool(kinds & {DifferenceKind.MESSAGES, DifferenceKind.POSITION})
         if lacks_data:
             # Copying the stream again is the only safe repair here, because any other could make a replica that lacks
             # messages the leader. ``hand_over`` first makes a server with all data the leader. It returns the name of
@@ -284,24 +292,28 @@ class Ledger(Struct, frozen=True):
             complete_server = await self.hand_over(record, recorded, replicas, differences) if replica_count > 1 else ""
             if not complete_server:
                 return False
-            self.tell(f"{differences[0].text}; copying the stream again from {complete_server}")
+            self.notify(f"{differences[0].text}; copying the stream again from {complete_server}")
             await scaling.scale(self.account, name, replica_count, only_on=complete_server)
             return True
         info = await self.account.stream(name)
         # the doctor keeps a note in the stream's configuration while it scales the stream
-        is_scaling_unfinished = mark_of(info.config) is not None
+        is_scaling_unfinished = scaling_note_of(info.config) is not None
         if is_scaling_unfinished:
-            self.tell(f"finishing the scaling of stream {name}")
+            self.notify(f"finishing the scaling of stream {name}")
             await scaling.scale(self.account, name, replica_count)
             return True
-        if Kind.STALLED in kinds and replica_count > 1:
-            self.tell(f"{differences[0].text}; changing its leader")
+        if DifferenceKind.STALLED in kinds and replica_count > 1:
+            self.notify(f"{differences[0].text}; changing its leader")
             await step_down(self.account, name)
             return True
         return False
 
     async def hand_over(
-        self, record: Record, before: StreamCopy, replicas: Mapping[str, int], differences: Sequence[Difference]
+        self,
+        record: LedgerRecord,
+        before: StreamCopy,
+        replicas: Mapping[str, int],
+        differences: Sequence[LedgerDifference],
     ) -> str:
         """Find the server whose replica of a stream may replace all others, make it the leader, and return its name.
 
@@ -311,10 +323,12 @@ class Ledger(Struct, frozen=True):
         """
         # Only the server that had the only replica before the change qualifies, and only if no difference blames it.
         # ``servers`` is the access through the system account, which reading the followers needs
-        complete_server = original_holder(before, differences) if self.servers is not None else ""
+        complete_server = server_with_original(before, differences) if self.servers is not None else ""
         if not complete_server:
             return ""
-        differing_consumers = [difference.consumer for difference in differences if difference.kind is Kind.POSITION]
+        differing_consumers = [
+            difference.consumer for difference in differences if difference.kind is DifferenceKind.POSITION
+        ]
         # the empty name stands for the stream itself
         for consumer in dict.fromkeys(("", *differing_consumers)):
             if not await move_leader(self.account, before.name, consumer, to=complete_server):
@@ -323,7 +337,7 @@ class Ledger(Struct, frozen=True):
         without_waiting = replace(self, seconds=0.0)
         new_differences = await without_waiting.compare(replace(record, streams=(before,)), replicas)
         # choose again by the same rule, from the differences under the new leader
-        return original_holder(before, new_differences)
+        return server_with_original(before, new_differences)
 
 
 def _leading_consumers(copies: Mapping[str, StreamCopy]) -> tuple[ConsumerCopy, ...]:
@@ -334,7 +348,7 @@ def _leading_consumers(copies: Mapping[str, StreamCopy]) -> tuple[ConsumerCopy, 
     return tuple(consumers)
 
 
-def _is_catching_up(reading: Reading, streams: Iterable[str], smallest_lags: dict[tuple[str, str], int]) -> bool:
+def _is_catching_up(reading: LedgerReading, streams: Iterable[str], smallest_lags: dict[tuple[str, str], int]) -> bool:
     """Tell whether any follower of these streams is closer to its leader than in all earlier readings.
 
     ``smallest_lags`` has the messages by which each was behind, by stream and server, and is updated.

@@ -13,8 +13,8 @@ from msgspec import Struct
 from msgspec.structs import replace
 from nats.aio.client import Client
 
-from symphony_doctor.jetstream.client import JetStream
-from symphony_doctor.jetstream.connection import RESPONSE, server_reason
+from symphony_doctor.jetstream.client import JetStreamClient
+from symphony_doctor.jetstream.connection import RESPONSE_TIMEOUT_SECONDS, server_reason
 from symphony_doctor.jetstream.errors import RequestFailed
 from symphony_doctor.model.action import RepairRefused
 from symphony_doctor.model.evidence import Missing
@@ -28,7 +28,7 @@ from symphony_doctor.sources.nats.monitoring import Envelope, UserInfo
 from symphony_doctor.sources.remote.container_host import ContainerHost
 
 
-class Endpoint(Struct, frozen=True):
+class LoginEndpoint(Struct, frozen=True):
     """A server's ``host:port``. If it requires TLS, also the TLS context and whether the handshake comes first."""
 
     address: str
@@ -46,8 +46,8 @@ class LoginRejected(RepairRefused):
 
 @contextlib.asynccontextmanager
 async def connect(
-    endpoints: Iterable[Endpoint], login: Credentials, seconds: float, **own_user: str
-) -> AsyncIterator[JetStream]:
+    endpoints: Iterable[LoginEndpoint], login: Credentials, seconds: float, **own_user: str
+) -> AsyncIterator[JetStreamClient]:
     """Try the endpoints in order, each for ``seconds``, and yield a client of the first that accepts the login.
 
     ``own_user`` has ``user`` and ``password`` for a server that the doctor has started. No other gets a password.
@@ -74,7 +74,7 @@ async def connect(
                 is_rejected = is_rejected or is_rejection(cause)
                 continue
             # a short login timeout must not shorten the wait for later responses
-            yield JetStream(client, max(seconds, RESPONSE))
+            yield JetStreamClient(client, max(seconds, RESPONSE_TIMEOUT_SECONDS))
             return
     error_type = LoginRejected if is_rejected else RepairRefused
     failures = "; ".join(failures_by_reason.values()) or "no known address"
@@ -82,7 +82,7 @@ async def connect(
 
 
 async def _log_in(
-    client: DoctorClient, endpoint: Endpoint, login: Credentials, seconds: float, own_user: dict[str, str]
+    client: DoctorClient, endpoint: LoginEndpoint, login: Credentials, seconds: float, own_user: dict[str, str]
 ) -> None:
     """Connect a client to one server within ``seconds``, and raise the error if that fails.
 
@@ -94,7 +94,7 @@ async def _log_in(
         await client.flush(int(seconds) + 1)
         is_supplied_by_operator = login.made is None  # not made by the doctor from a seed
         if is_supplied_by_operator and login.account is not None:
-            await _check_account(JetStream(client, seconds), login)
+            await _check_account(JetStreamClient(client, seconds), login)
 
 
 def is_rejection(error: BaseException) -> bool:
@@ -103,7 +103,9 @@ def is_rejection(error: BaseException) -> bool:
     return "authorization" in text or "authentication" in text
 
 
-async def _forward_if_pod(endpoint: Endpoint, seconds: float, stack: contextlib.AsyncExitStack) -> Endpoint | Missing:
+async def _forward_if_pod(
+    endpoint: LoginEndpoint, seconds: float, stack: contextlib.AsyncExitStack
+) -> LoginEndpoint | Missing:
     """Return the endpoint; for a pod, with the local address of a port that is forwarded until ``stack`` ends."""
     if endpoint.pod is None:
         return endpoint
@@ -118,7 +120,7 @@ async def _forward_if_pod(endpoint: Endpoint, seconds: float, stack: contextlib.
 
 
 def _connect_options(
-    endpoint: Endpoint, login: Credentials, seconds: float, own_user: dict[str, str]
+    endpoint: LoginEndpoint, login: Credentials, seconds: float, own_user: dict[str, str]
 ) -> dict[str, Any]:
     """Return the options of nats-py for one attempt without reconnects. The name identifies this doctor to others."""
     scheme = "tls" if endpoint.tls else "nats"
@@ -137,7 +139,7 @@ def _connect_options(
     return options | sign_in(login) | own_user
 
 
-async def _check_account(client: JetStream, login: Credentials) -> None:
+async def _check_account(client: JetStreamClient, login: Credentials) -> None:
     """Verify that supplied credentials belong to the expected account. Temporary users may not send this request."""
     user = (await client.read("$SYS.REQ.USER.INFO", Envelope[UserInfo], patience=0)).data
     if user is None or user.account != login.account:

@@ -10,7 +10,7 @@ import asyncio
 from contextlib import suppress
 from typing import Final
 
-from symphony_doctor.jetstream.client import JetStream, until
+from symphony_doctor.jetstream.client import JetStreamClient, until
 from symphony_doctor.jetstream.errors import RequestFailed
 from symphony_doctor.jetstream.leadership import META_SUBJECTS, move_leader
 from symphony_doctor.jetstream.server_reports import ServerState, read_state
@@ -20,7 +20,7 @@ from symphony_doctor.model.server_versions import KEEPS_REMOVED_PEERS
 SUBJECTS: Final = (*META_SUBJECTS, "$SYS.REQ.SERVER.PING.VARZ")
 
 
-async def store_removal(system: JetStream, leader_name: str) -> str:
+async def store_removal(system: JetStreamClient, leader_name: str) -> str:
     """Make the removal of a peer permanent, by letting the meta leader that has removed it step down.
 
     On some versions a leader does not store the removal, and only learns it again as a follower. Return a warning if
@@ -44,7 +44,7 @@ def _keeps_removed_peers(leader: ServerState) -> bool:
     return leader.version in KEEPS_REMOVED_PEERS and leader.size > 1
 
 
-async def _has_committed(system: JetStream, leader_name: str) -> bool:
+async def _has_committed(system: JetStreamClient, leader_name: str) -> bool:
     """Tell whether the followers have applied the removal. The leader counts it as done when it proposes it."""
     leader = await read_state(system, leader_name)
     if leader is None:

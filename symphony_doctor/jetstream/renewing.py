@@ -10,10 +10,10 @@ from typing import Final
 from msgspec.structs import replace
 from nats.aio.client import Client
 
-from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.jetstream.client import JetStreamClient
 from symphony_doctor.jetstream.connection import Renewal
 from symphony_doctor.jetstream.errors import FAILURES
-from symphony_doctor.jetstream.login import Endpoint, LoginRejected, connect, is_rejection
+from symphony_doctor.jetstream.login import LoginEndpoint, LoginRejected, connect, is_rejection
 from symphony_doctor.sources.nats.credentials import Credentials
 
 Renew = Callable[[], Awaitable[Credentials]]
@@ -25,8 +25,8 @@ _PAUSES: Final = (0.0, 0.1, 0.4, 0.7)
 
 @asynccontextmanager
 async def connect_renewing(
-    endpoints: Sequence[Endpoint], login: Credentials, seconds: float, renew: Renew | None
-) -> AsyncIterator[JetStream]:
+    endpoints: Sequence[LoginEndpoint], login: Credentials, seconds: float, renew: Renew | None
+) -> AsyncIterator[JetStreamClient]:
     """Log in to the first server that accepts a user, and yield a client that can survive the loss of that user.
 
     Another program can push a JWT of the account that lacks the doctor's signing key. The servers then reject the user,
@@ -40,7 +40,7 @@ async def connect_renewing(
 
     async with AsyncExitStack() as connections:
 
-        async def log_in(user: Credentials) -> JetStream:
+        async def log_in(user: Credentials) -> JetStreamClient:
             """Connect, with a new user after each of a few rejections. The last rejection is raised."""
             for pause in _PAUSES:
                 try:

@@ -10,20 +10,20 @@ from msgspec import Struct
 
 from symphony_doctor.formats.nats.api_responses import Config, ConsumerInfo, StreamInfo
 from symphony_doctor.jetstream import snapshots
-from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.jetstream.client import JetStreamClient
 from symphony_doctor.jetstream.leadership import move_leader
 from symphony_doctor.model.action import RepairFailed, RepairRefused
 from symphony_doctor.safety.ledger import settings_changed
 
 
-class Target(Struct, frozen=True):
+class RequestTarget(Struct, frozen=True):
     """The stream or consumer that a request changes, and the request's ``values``.
 
     A request calls ``began`` with the former state just before its change, which writes that to the journal for an
     undo. ``backup`` returns a new path for a backup file.
     """
 
-    client: JetStream
+    client: JetStreamClient
     stream: str
     consumer: str
     values: Config
@@ -37,24 +37,24 @@ class Target(Struct, frozen=True):
         return info
 
 
-class Request(Struct, frozen=True):
+class RequestKind(Struct, frozen=True):
     """A kind of change. In ``title``, ``{}`` is the object; in ``subjects``, which follow ``$JS.``, the stream."""
 
     title: str
     effect: str
     subjects: tuple[str, ...]
-    apply: Callable[[Target, StreamInfo], Awaitable[str]]
-    undo: Callable[[Target, Mapping[str, Any]], Awaitable[str]] | None = None
+    apply: Callable[[RequestTarget, StreamInfo], Awaitable[str]]
+    undo: Callable[[RequestTarget, Mapping[str, Any]], Awaitable[str]] | None = None
     deletes: bool = False
 
 
-async def _update(target: Target, info: StreamInfo) -> str:
+async def _update(target: RequestTarget, info: StreamInfo) -> str:
     target.began({key: info.config.get(key) for key in target.values})
     await target.client.update_stream(info.config | target.values)
     return f"changed {', '.join(target.values)}"
 
 
-async def _undo_update(target: Target, before: Mapping[str, Any]) -> str:
+async def _undo_update(target: RequestTarget, before: Mapping[str, Any]) -> str:
     """Give a stream back the settings that it had ``before`` an update, and return a sentence on the result.
 
     Raises ``RepairRefused`` if someone has changed them since, or if a former limit could delete messages.
@@ -89,7 +89,7 @@ def _lowest_safe_limits(info: StreamInfo, current: Mapping[str, Any]) -> dict[st
     return limits
 
 
-async def _step_down(target: Target, info: StreamInfo) -> str:
+async def _step_down(target: RequestTarget, info: StreamInfo) -> str:
     """Let another replica lead the consumer, or else the stream. Raises ``RepairRefused`` if no other is online."""
     group = (await target.consumer_info() if target.consumer else info).cluster
     if all(replica.offline for replica in group.replicas):
@@ -100,13 +100,13 @@ async def _step_down(target: Target, info: StreamInfo) -> str:
     return f"{group.leader} is no longer the leader"
 
 
-async def _purge(target: Target, info: StreamInfo) -> str:
+async def _purge(target: RequestTarget, info: StreamInfo) -> str:
     target.began({"first_seq": info.state.first_seq})
     await target.client.change(f"$JS.API.STREAM.PURGE.{target.stream}", object, target.values)
     return "purged the messages"
 
 
-async def _delete_empty(target: Target, info: StreamInfo) -> str:
+async def _delete_empty(target: RequestTarget, info: StreamInfo) -> str:
     if info.state.messages:
         raise RepairRefused(f"the cluster changed since the plan: {target.stream} has messages")
     target.began({"config": info.config})
@@ -114,7 +114,7 @@ async def _delete_empty(target: Target, info: StreamInfo) -> str:
     return "deleted the stream"
 
 
-async def _recreate_mirror(target: Target, info: StreamInfo) -> str:
+async def _recreate_mirror(target: RequestTarget, info: StreamInfo) -> str:
     """Delete a mirror and create it again, so that it copies its origin anew. One on disk is backed up first."""
     if not info.config.get("mirror"):
         raise RepairRefused(f"the cluster changed since the plan: {target.stream} is not a mirror")
@@ -127,7 +127,7 @@ async def _recreate_mirror(target: Target, info: StreamInfo) -> str:
     return "it copies its origin again" + (f"; the former messages are in {backup}" if backup else "")
 
 
-async def _restore_stream(target: Target, before: Mapping[str, Any]) -> str:
+async def _restore_stream(target: RequestTarget, before: Mapping[str, Any]) -> str:
     """Undo the deletion of a stream: from its backup if there is one, else empty. Refuse if the name is in use."""
     if await target.client.find_stream(target.stream):
         raise RepairRefused(f"stream {target.stream} exists. To get the former one back, delete it first")
@@ -139,14 +139,14 @@ async def _restore_stream(target: Target, before: Mapping[str, Any]) -> str:
     return "created the stream again, without its consumers"
 
 
-async def _reset_consumer(target: Target, info: StreamInfo) -> str:
+async def _reset_consumer(target: RequestTarget, info: StreamInfo) -> str:
     target.began({"ack_floor": (await target.consumer_info()).ack_floor.stream_seq})
     subject = f"$JS.API.CONSUMER.RESET.{target.stream}.{target.consumer}"
     await target.client.change(subject, object, {"seq": max(1, info.state.first_seq)})
     return "it starts at the first message"
 
 
-async def _recreate_consumer(target: Target, info: StreamInfo) -> str:
+async def _recreate_consumer(target: RequestTarget, info: StreamInfo) -> str:
     """Delete a consumer and create it again with the same name and settings. Refuse on an interest stream."""
     if info.config.get("retention") == "interest":
         raise RepairRefused("the stream would delete its messages with the consumer. Create a second one by hand")
@@ -159,7 +159,7 @@ async def _recreate_consumer(target: Target, info: StreamInfo) -> str:
     return "created it again; restart its client if that does not reconnect"
 
 
-async def _restore_consumer(target: Target, before: Mapping[str, Any]) -> str:
+async def _restore_consumer(target: RequestTarget, before: Mapping[str, Any]) -> str:
     if await target.client.find_consumer(target.stream, target.consumer):
         raise RepairRefused("the consumer exists, and its former position cannot be restored")
     target.began({})
@@ -179,14 +179,16 @@ _ELECTION_EFFECT: Final = "clients can wait for some seconds"
 _REDELIVERY_EFFECT: Final = "it delivers all stored messages again, also acknowledged ones"
 
 REQUESTS: Final = {
-    "update": Request(
+    "update": RequestKind(
         "Change {}", "the other settings stay the same", _stream_subjects("UPDATE"), _update, _undo_update
     ),
-    "step-down": Request("Elect a new leader of {}", _ELECTION_EFFECT, _stream_subjects("LEADER.STEPDOWN"), _step_down),
-    "purge": Request(
+    "step-down": RequestKind(
+        "Elect a new leader of {}", _ELECTION_EFFECT, _stream_subjects("LEADER.STEPDOWN"), _step_down
+    ),
+    "purge": RequestKind(
         "Purge {}", "the messages before that sequence are lost", _stream_subjects("PURGE"), _purge, deletes=True
     ),
-    "delete-empty": Request(
+    "delete-empty": RequestKind(
         "Delete {}",
         "its consumers are lost",
         _stream_subjects("DELETE", "CREATE"),
@@ -194,7 +196,7 @@ REQUESTS: Final = {
         _restore_stream,
         deletes=True,
     ),
-    "recreate-mirror": Request(
+    "recreate-mirror": RequestKind(
         "Delete {} and create it again",
         "it loses its consumers, and the messages that its origin lacks; a mirror on disk is backed up first",
         (*_stream_subjects("DELETE", "CREATE", "SNAPSHOT", "RESTORE", "UPDATE"), "SNAPSHOT.*.{}.>"),
@@ -202,13 +204,13 @@ REQUESTS: Final = {
         _restore_stream,
         deletes=True,
     ),
-    "step-down-consumer": Request(
+    "step-down-consumer": RequestKind(
         "Elect a new leader of {}", _ELECTION_EFFECT, _consumer_subjects("LEADER.STEPDOWN"), _step_down
     ),
-    "reset-consumer": Request(
+    "reset-consumer": RequestKind(
         "Reset {}", _REDELIVERY_EFFECT, _consumer_subjects("RESET"), _reset_consumer, deletes=True
     ),
-    "recreate-consumer": Request(
+    "recreate-consumer": RequestKind(
         "Delete {} and create it again",
         _REDELIVERY_EFFECT,
         _consumer_subjects("DELETE", "CREATE", "DURABLE.CREATE"),

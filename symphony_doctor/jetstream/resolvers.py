@@ -9,7 +9,7 @@ from msgspec import Struct, field
 
 from symphony_doctor.formats.nats.jwt import Jwt
 from symphony_doctor.formats.nats.jwt_change import JwtChangeError, newest, trusted_jwts
-from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.jetstream.client import JetStreamClient
 
 UPDATE: Final = "$SYS.REQ.CLAIMS.UPDATE"
 DELETE: Final = "$SYS.REQ.CLAIMS.DELETE"
@@ -53,7 +53,7 @@ class _Varz(Struct):
         return any(operator.nats.strict_signing_key_usage for operator in self.trusted_operators_claim or ())
 
 
-class Copies(Struct, frozen=True):
+class ResolverCopies(Struct, frozen=True):
     """The copies of an account's JWT on the running servers.
 
     ``trusted`` are the keys that every server accepts as the signer of an account. ``held`` has the response of each
@@ -85,7 +85,7 @@ class Copies(Struct, frozen=True):
         return newest(self.jwts(files))
 
 
-async def read_copies(system: JetStream, account: str) -> Copies:
+async def read_copies(system: JetStreamClient, account: str) -> ResolverCopies:
     """Ask the connected server and all its route peers for their JWT of an account, and for the keys that they trust.
 
     A key counts as trusted only if every server trusts it. A server that responds with an error trusts none.
@@ -96,7 +96,7 @@ async def read_copies(system: JetStream, account: str) -> Copies:
     server_count = _server_count(reports)
     stored_jwts = await look_up(system, account, server_count)
     trusted_keys = frozenset.intersection(*(varz.signers for varz in reports)) if reports else frozenset()
-    return Copies(
+    return ResolverCopies(
         account=account,
         trusted=trusted_keys,
         is_strict=any(varz.is_strict for varz in reports),
@@ -111,12 +111,12 @@ def _server_count(reports: Iterable[_Varz | None]) -> int:
     return 1 + max((varz.remotes for varz in reports if varz), default=0)
 
 
-async def look_up(system: JetStream, account: str, servers: int) -> list[bytes]:
+async def look_up(system: JetStreamClient, account: str, servers: int) -> list[bytes]:
     """Return the response of each resolver to a request for an account's JWT; it is empty without a JWT."""
     return await system.read_all(LOOKUP.format(account), None, lambda got: len(got) >= servers)
 
 
-async def push(system: JetStream, jwt: Jwt, servers: int) -> None:
+async def push(system: JetStreamClient, jwt: Jwt, servers: int) -> None:
     """Push a JWT to all resolvers, for ``account_edit``. Raises ``JwtChangeError`` unless all confirm it."""
     confirmed, refusals = await system.change_all(UPDATE, jwt.text.encode(), servers)
     if refusals or confirmed < servers:

@@ -6,8 +6,8 @@
 replicas are current. After an interruption, call it again to continue; with nothing to do it sends one request. Streams
 can be scaled concurrently. Compare them with the ledger afterwards.
 
-Some streams need more than one STREAM.UPDATE. Until all is done, a key in their metadata (the ``Mark``) records the
-target, so that a later call can continue:
+Some streams need more than one STREAM.UPDATE. Until all is done, a key in their metadata (the ``ScalingNote``) records
+the target, so that a later call can continue:
 
 - nats-server 2.15 gives an interest stream its replicas before its consumers, and these drop what arrives in between.
   The stream has limits retention for that time.
@@ -32,17 +32,31 @@ from msgspec import Struct
 from msgspec.structs import asdict
 
 from symphony_doctor.formats.nats.api_responses import ConsumerInfo, StreamInfo
-from symphony_doctor.jetstream.client import JetStream, until
+from symphony_doctor.jetstream.client import JetStreamClient, until
 from symphony_doctor.jetstream.concurrency import first_election
 from symphony_doctor.jetstream.errors import TEMPORARY, Code, RequestFailed, RequestUncertain, ignoring
 from symphony_doctor.jetstream.leadership import move_leader, step_down
 from symphony_doctor.model import timing
 from symphony_doctor.model.action import RepairFailed, RepairRefused
-from symphony_doctor.model.retention import is_lasting
-from symphony_doctor.model.scaling_mark import Mark, mark_of, pinned, unpinned, with_mark, without_mark
+from symphony_doctor.model.retention import has_durable_position
+from symphony_doctor.model.scaling_mark import (
+    ScalingNote,
+    limited_to_one_replica,
+    scaling_note_of,
+    with_scaling_note,
+    without_replica_limit,
+    without_scaling_note,
+)
 from symphony_doctor.polling import poll
-from symphony_doctor.safety.ledger import followed
-from symphony_doctor.safety.scaling import is_staged, needs_hold, needs_pins, needs_second_update, obstacle, stages
+from symphony_doctor.safety.ledger import followed_origins
+from symphony_doctor.safety.scaling import (
+    is_staged,
+    must_use_limits_retention,
+    needs_second_update,
+    scales_consumers_separately,
+    scaling_refusal,
+    stages,
+)
 
 SETTLE: Final = 60.0
 """Seconds in which an empty stream must have its replicas."""
@@ -72,7 +86,7 @@ def subjects(stream: str) -> tuple[str, ...]:
 
 
 async def scale(
-    account: JetStream,
+    account: JetStreamClient,
     stream: str,
     replicas: int,
     *,
@@ -82,7 +96,7 @@ async def scale(
 ) -> None:
     """Scale a stream to ``replicas``, and add configured replicas that no server stores. Wait until all are current.
 
-    An interrupted call has left its target in the stream's metadata (the ``Mark``), and is continued.
+    An interrupted call has left its target in the stream's metadata (the ``ScalingNote``), and is continued.
 
     ``only_on`` names the leader, whose replica then replaces all others. The caller must know that it has all their
     messages, here and when scaling down. ``info`` is the stream, if it was just read. ``may_skip_sourced`` allows
@@ -91,14 +105,14 @@ async def scale(
     Raises ``RepairRefused`` before any change if no way is safe, later ``RepairFailed``.
     """
     info = info or await account.stream(stream)
-    earlier_mark = mark_of(info.config)
+    earlier_mark = scaling_note_of(info.config)
     is_continuation = earlier_mark is not None
     info = await _await_unfinished_change(account, info, is_continuation=is_continuation)
     keeps_all_replicas = not only_on and replicas >= info.members
     if is_continuation and keeps_all_replicas:
         # the interrupted call may have ended before it restarted the sources
         info = await _restart_sources(account, info)
-    config = without_mark(info.config)
+    config = without_scaling_note(info.config)
     if only_on and info.cluster.leader != only_on:
         raise RepairRefused(f"{only_on} is not the leader of stream {stream}")
 
@@ -118,7 +132,7 @@ async def scale(
     await _resize(account, info, mark, first_down_to)
 
 
-async def _await_unfinished_change(account: JetStream, info: StreamInfo, *, is_continuation: bool) -> StreamInfo:
+async def _await_unfinished_change(account: JetStreamClient, info: StreamInfo, *, is_continuation: bool) -> StreamInfo:
     """Give an unfinished change of a stream's peers time to end, and return the stream's info after that.
 
     The change is that of an interrupted scaling (``is_continuation``), or one that the server reports as desired. If
@@ -133,12 +147,12 @@ async def _await_unfinished_change(account: JetStream, info: StreamInfo, *, is_c
 
 def _check_scaling_up(stream: str, config: Mapping[str, Any], info: StreamInfo) -> None:
     """Raise ``RepairRefused`` if adding replicas to a stream can lose data on this version of the server."""
-    refusal = obstacle(config, asdict(info.state), info.version)
+    refusal = scaling_refusal(config, asdict(info.state), info.version)
     if refusal:
         raise RepairRefused(f"stream {stream} cannot be scaled safely: {refusal}")
 
 
-def _new_mark(info: StreamInfo, replicas: int, earlier_mark: Mark | None, *, adds_replicas: bool) -> Mark:
+def _new_mark(info: StreamInfo, replicas: int, earlier_mark: ScalingNote | None, *, adds_replicas: bool) -> ScalingNote:
     """Return the note in a stream's metadata from which an interrupted scaling to ``replicas`` can be continued.
 
     It records whether an interest stream has limits retention meanwhile. Without that, its new replicas would drop the
@@ -147,13 +161,15 @@ def _new_mark(info: StreamInfo, replicas: int, earlier_mark: Mark | None, *, add
     """
     has_limits_retention_already = earlier_mark is not None and earlier_mark.is_held
     needs_limits_retention = has_limits_retention_already or (
-        adds_replicas and needs_hold(without_mark(info.config), info.version)
+        adds_replicas and must_use_limits_retention(without_scaling_note(info.config), info.version)
     )
-    origin_count = earlier_mark.upstreams if earlier_mark else len(followed(info.silent))
-    return Mark(replicas, is_held=needs_limits_retention, upstreams=origin_count)
+    origin_count = earlier_mark.upstreams if earlier_mark else len(followed_origins(info.silent))
+    return ScalingNote(replicas, is_held=needs_limits_retention, upstreams=origin_count)
 
 
-async def _check_scaling_down(account: JetStream, info: StreamInfo, count: int, *, may_skip_sourced: bool) -> None:
+async def _check_scaling_down(
+    account: JetStreamClient, info: StreamInfo, count: int, *, may_skip_sourced: bool
+) -> None:
     """Raise ``RepairRefused`` if going down to ``count`` replicas can lose a consumer's state or sourced messages."""
     if count >= info.members:
         return
@@ -174,11 +190,11 @@ def _count_before_placing(info: StreamInfo, replicas: int) -> int | None:
 class _ReplicaUpdates(Struct):
     """The updates that change the replica count of one stream, with the state that passes from one to the next."""
 
-    account: JetStream
+    account: JetStreamClient
     info: StreamInfo
     """the stream as it was last read"""
-    mark: Mark
-    consumers_to_pin: list[ConsumerInfo]
+    mark: ScalingNote
+    consumers_to_limit: list[ConsumerInfo]
     """the consumers that must keep one replica while the stream gets more"""
     needs_mark: bool
     """whether work follows the updates, which a later call must find after an interruption"""
@@ -192,8 +208,8 @@ class _ReplicaUpdates(Struct):
         async with first_election():
             # a client may have changed the stream, or added a consumer, before this turn
             self.info = await self.account.stream(self.info.name)
-            self.consumers_to_pin = await _consumers_to_pin(self.account, self.info, self.mark)
-            self.needs_mark |= bool(self.consumers_to_pin)
+            self.consumers_to_limit = await _consumers_to_limit(self.account, self.info, self.mark)
+            self.needs_mark |= bool(self.consumers_to_limit)
             await self._update(count)
 
     async def await_replicas(self, count: int) -> None:
@@ -206,18 +222,18 @@ class _ReplicaUpdates(Struct):
     async def _update(self, count: int) -> None:
         """Pin the consumers unless the stream is to have one replica, and send the stream's new configuration."""
         if count > 1:
-            for consumer in self.consumers_to_pin:
-                await self.account.update_consumer(self.info.name, pinned(consumer.config))
-        config = {**without_mark(self.info.config), "num_replicas": count}
+            for consumer in self.consumers_to_limit:
+                await self.account.update_consumer(self.info.name, limited_to_one_replica(consumer.config))
+        config = {**without_scaling_note(self.info.config), "num_replicas": count}
         if self.needs_mark:
-            config = with_mark(config, self.mark)
+            config = with_scaling_note(config, self.mark)
         # a replica without files reports that it cannot store the update, which takes effect and removes it
         harmless_errors = (Code.STREAM_ERROR,) if count < self.info.members else ()
         with ignoring(*harmless_errors):
             await self.account.update_stream(config)
 
 
-async def _resize(account: JetStream, info: StreamInfo, mark: Mark, first_down_to: int | None) -> None:
+async def _resize(account: JetStreamClient, info: StreamInfo, mark: ScalingNote, first_down_to: int | None) -> None:
     """Bring a stream to the replica count in ``mark``. If ``first_down_to`` is set, scale down to that count first.
 
     Usually that is one update. Some streams and server versions need intermediate counts, pinned consumers, or
@@ -229,19 +245,19 @@ async def _resize(account: JetStream, info: StreamInfo, mark: Mark, first_down_t
     stream = info.name
     target_count = mark.replicas
     start_count = first_down_to or info.members
-    consumers_to_pin = await _consumers_to_pin(account, info, mark) if start_count == 1 < target_count else []
+    consumers_to_limit = await _consumers_to_limit(account, info, mark) if start_count == 1 < target_count else []
     # servers scale consumers down with their stream, but not up again
     former_consumers = await account.consumers(stream) if first_down_to else ()
     has_origins = bool(info.config.get("mirror") or info.config.get("sources"))
     intermediate_counts = stages(info.config, asdict(info.state), info.version, start_count, target_count)
-    has_several_steps = bool(first_down_to or consumers_to_pin or intermediate_counts)
+    has_several_steps = bool(first_down_to or consumers_to_limit or intermediate_counts)
     # restoring interest retention, regaining contact with mirrored or sourced streams, or correcting the peers
     has_work_afterwards = mark.is_held or has_origins or _needs_second_update(account, info, start_count, target_count)
-    needs_mark = mark_of(info.config) is not None or has_several_steps or has_work_afterwards
+    needs_mark = scaling_note_of(info.config) is not None or has_several_steps or has_work_afterwards
 
-    first_counts = _first_counts(first_down_to, pins_consumers=bool(consumers_to_pin))
+    first_counts = _first_counts(first_down_to, pins_consumers=bool(consumers_to_limit))
     counts = [*first_counts, *intermediate_counts, target_count]
-    updates = _ReplicaUpdates(account, info, mark, consumers_to_pin, needs_mark)
+    updates = _ReplicaUpdates(account, info, mark, consumers_to_limit, needs_mark)
     await _step_through(updates, counts, intermediate_counts)
 
     for consumer in former_consumers:
@@ -298,7 +314,7 @@ async def _step_through(updates: _ReplicaUpdates, counts: Iterable[int], interme
             await settle_consumers(updates.account, updates.info)
 
 
-async def _check_single_consumers(account: JetStream, info: StreamInfo) -> None:
+async def _check_single_consumers(account: JetStreamClient, info: StreamInfo) -> None:
     """Refuse to scale down if a persistent consumer with unacknowledged messages has its only replica on a follower.
 
     Before 2.15, such a consumer moves to the stream's leader without the record of those messages.
@@ -306,21 +322,21 @@ async def _check_single_consumers(account: JetStream, info: StreamInfo) -> None:
     stream = info.name
     for consumer in await account.consumers(stream):
         is_only_on_follower = consumer.members == 1 and consumer.cluster.leader != info.cluster.leader
-        if is_only_on_follower and is_lasting(consumer.config) and consumer.num_ack_pending:
+        if is_only_on_follower and has_durable_position(consumer.config) and consumer.num_ack_pending:
             raise RepairRefused(
                 f"only {consumer.cluster.leader} knows which messages consumer {consumer.name} has not acknowledged. "
                 f"Make it the leader of stream {stream} first"
             )
 
 
-async def _restart_sources(account: JetStream, info: StreamInfo) -> StreamInfo:
+async def _restart_sources(account: JetStreamClient, info: StreamInfo) -> StreamInfo:
     """Change the leader of a former single replica if its sources need that, and wait for all replicas."""
     if not await _leave_first_leader(account, info):
         return info
     return await settle(account, info, info.members, is_fresh=False)
 
 
-async def _leave_first_leader(account: JetStream, info: StreamInfo) -> bool:
+async def _leave_first_leader(account: JetStreamClient, info: StreamInfo) -> bool:
     """Change the leader of a replicated stream with sources, if the version needs it. Return true if it does.
 
     The server of a former single replica has lost the index names of its sources. It treats them as new at the next
@@ -333,7 +349,7 @@ async def _leave_first_leader(account: JetStream, info: StreamInfo) -> bool:
     return True
 
 
-async def check_sources_idle(account: JetStream, info: StreamInfo) -> None:
+async def check_sources_idle(account: JetStreamClient, info: StreamInfo) -> None:
     """Refuse to scale a stream to one replica while its sources send: uncommitted messages would be skipped."""
     stream = info.name
 
@@ -346,7 +362,7 @@ async def check_sources_idle(account: JetStream, info: StreamInfo) -> None:
         )
 
 
-async def _consumers_to_pin(account: JetStream, info: StreamInfo, mark: Mark) -> list[ConsumerInfo]:
+async def _consumers_to_limit(account: JetStreamClient, info: StreamInfo, mark: ScalingNote) -> list[ConsumerInfo]:
     """Return the consumers that must be configured to keep one replica while their stream is scaled up.
 
     On some versions, the new and empty replicas of a consumer could otherwise elect one of themselves. That concerns
@@ -354,7 +370,7 @@ async def _consumers_to_pin(account: JetStream, info: StreamInfo, mark: Mark) ->
     update: it is omitted, or causes ``RepairRefused`` if the stream has interest retention.
     """
     stream = info.name
-    if not needs_pins(info.version) or info.config.get("retention") == "workqueue":
+    if not scales_consumers_separately(info.version) or info.config.get("retention") == "workqueue":
         return []
     consumers = await account.consumers(stream) if info.state.consumer_count else []
     named_consumers = list(filter(_has_name, consumers))
@@ -366,7 +382,7 @@ async def _consumers_to_pin(account: JetStream, info: StreamInfo, mark: Mark) ->
     return [consumer for consumer in named_consumers if not consumer.config.get("num_replicas")]
 
 
-async def _scale_consumers(account: JetStream, info: StreamInfo, mark: Mark) -> None:
+async def _scale_consumers(account: JetStreamClient, info: StreamInfo, mark: ScalingNote) -> None:
     """Give the consumers of a scaled stream their replicas.
 
     A pinned consumer was set to one replica for the time of the scaling. It inherits the stream's count again. If
@@ -376,7 +392,7 @@ async def _scale_consumers(account: JetStream, info: StreamInfo, mark: Mark) -> 
     stream = info.name
     replicas = info.replicas
     for consumer in await account.consumers(stream):
-        config = unpinned(consumer.config)
+        config = without_replica_limit(consumer.config)
         returns_to_interest_retention = mark.is_held
         if returns_to_interest_retention and config.get("num_replicas"):
             config["num_replicas"] = replicas
@@ -384,7 +400,7 @@ async def _scale_consumers(account: JetStream, info: StreamInfo, mark: Mark) -> 
             await account.update_consumer(stream, config)
 
 
-def _needs_second_update(account: JetStream, info: StreamInfo, had: int, wanted: int) -> bool:
+def _needs_second_update(account: JetStreamClient, info: StreamInfo, had: int, wanted: int) -> bool:
     """Tell whether replicas need a further update to learn their peers, after a change from ``had`` to ``wanted``.
 
     That depends on the version. All servers count, because during an upgrade a follower can be newer than the
@@ -393,7 +409,7 @@ def _needs_second_update(account: JetStream, info: StreamInfo, had: int, wanted:
     return any(needs_second_update(version, had, wanted) for version in {info.version, *account.server_versions})
 
 
-async def _correct_consumer_peers(account: JetStream, stream: str, names: Iterable[str]) -> None:
+async def _correct_consumer_peers(account: JetStreamClient, stream: str, names: Iterable[str]) -> None:
     """Update consumers without a change, so that all their replicas get the present list of peers."""
     for name in names:
         consumer = await account.find_consumer(stream, name)
@@ -406,37 +422,37 @@ def _has_name(consumer: ConsumerInfo) -> bool:
     return bool(consumer.config.get("durable_name") or consumer.config.get("name"))
 
 
-def new_mark(info: StreamInfo) -> Mark:
+def new_mark(info: StreamInfo) -> ScalingNote:
     """Return the mark for a change that keeps the replica count of a stream."""
-    return Mark(info.replicas, is_held=False, upstreams=len(followed(info.silent)))
+    return ScalingNote(info.replicas, is_held=False, upstreams=len(followed_origins(info.silent)))
 
 
 @asynccontextmanager
-async def raising_consumers(account: JetStream, info: StreamInfo, names: Iterable[str]) -> AsyncIterator[None]:
+async def raising_consumers(account: JetStreamClient, info: StreamInfo, names: Iterable[str]) -> AsyncIterator[None]:
     """Surround a block that gives the consumers ``names`` the replica count of their stream.
 
     On some versions, a third replica lacks itself among its peers until the next update, so each consumer is updated
-    again afterwards. Until then the stream has a ``Mark`` in its metadata, so that ``scale`` does it after an
+    again afterwards. Until then the stream has a ``ScalingNote`` in its metadata, so that ``scale`` does it after an
     interruption.
     """
     stream = info.name
     if not _needs_second_update(account, info, had=2, wanted=info.replicas):
         yield
         return
-    was_marked = mark_of(info.config) is not None
+    was_marked = scaling_note_of(info.config) is not None
     if not was_marked:
         # if someone has scaled the stream by hand, its first leader could read its sources twice after the update
         # below. So change the leader first, where the version needs that
         await _leave_first_leader(account, info)
         info = await account.stream(stream)
-        await account.update_stream(with_mark(info.config, new_mark(info)))
+        await account.update_stream(with_scaling_note(info.config, new_mark(info)))
     yield
     await _correct_consumer_peers(account, stream, names)
     if not was_marked:
-        await account.update_stream(without_mark((await account.stream(stream)).config))
+        await account.update_stream(without_scaling_note((await account.stream(stream)).config))
 
 
-async def settle_consumers(account: JetStream, info: StreamInfo) -> None:
+async def settle_consumers(account: JetStreamClient, info: StreamInfo) -> None:
     """Wait until each consumer of a stream has a leader, and all its replicas are current."""
     stream = info.name
     replicas = info.replicas
@@ -459,7 +475,7 @@ def time_to_copy(size: int, messages: int) -> float:
 
 
 async def settle(
-    account: JetStream, info: StreamInfo, replicas: int, seconds: float = 0.0, *, is_fresh: bool = True
+    account: JetStreamClient, info: StreamInfo, replicas: int, seconds: float = 0.0, *, is_fresh: bool = True
 ) -> StreamInfo:
     """Wait until a stream has ``replicas`` current replicas, and return its latest info.
 
@@ -491,7 +507,7 @@ def _describe_unsettled(info: StreamInfo, seconds: float) -> str:
     return message
 
 
-async def _restore_contact_with_origins(account: JetStream, stream: str, former_contacts: int) -> None:
+async def _restore_contact_with_origins(account: JetStreamClient, stream: str, former_contacts: int) -> None:
     """Wait until a mirror or a stream with sources has contact with its origins. If it has not, change its leader.
 
     After a change of the leader, ``former_contacts`` origins are enough, because one that was unreachable before the
@@ -530,14 +546,14 @@ def _count_origins_in_contact(info: StreamInfo, within_seconds: float) -> int:
     return sum(0 <= silence <= within_seconds for silence in info.silent.values())
 
 
-async def _finish_consumers(account: JetStream, info: StreamInfo, mark: Mark) -> None:
+async def _finish_consumers(account: JetStreamClient, info: StreamInfo, mark: ScalingNote) -> None:
     """Complete the consumers of a stream that was scaled, as far as the server version needs that.
 
     Pinned consumers get their replicas. When those are current, each replicated consumer is updated once more, so
     that all its replicas learn their peers.
     """
     # these versions keep ("pin") each consumer at one replica while its stream is scaled up
-    may_have_pinned_consumers = needs_pins(info.version)
+    may_have_pinned_consumers = scales_consumers_separately(info.version)
     # on some versions, a replica that joins a group of two or more gets an outdated list of peers
     needs_peer_correction = _needs_second_update(account, info, had=2, wanted=info.replicas)
     if may_have_pinned_consumers:
@@ -550,8 +566,8 @@ async def _finish_consumers(account: JetStream, info: StreamInfo, mark: Mark) ->
         await _correct_consumer_peers(account, info.name, replicated)
 
 
-async def _finish_scaling(account: JetStream, stream: str, *, has_origins: bool = False) -> None:
-    """End a scaling: complete the consumers, remove the ``Mark`` from the metadata, and restore the retention.
+async def _finish_scaling(account: JetStreamClient, stream: str, *, has_origins: bool = False) -> None:
+    """End a scaling: complete the consumers, remove the ``ScalingNote`` from the metadata, and restore the retention.
 
     If the stream ``has_origins``, it must have contact with them first. A stream without a mark needs only that.
 
@@ -559,7 +575,7 @@ async def _finish_scaling(account: JetStream, stream: str, *, has_origins: bool 
     sources.
     """
     info = await account.stream(stream)
-    mark = mark_of(info.config)
+    mark = scaling_note_of(info.config)
     if mark is not None:
         await _finish_consumers(account, info, mark)
     if has_origins:
@@ -569,7 +585,7 @@ async def _finish_scaling(account: JetStream, stream: str, *, has_origins: bool 
     if mark is not None:
         # read again, because an update replaces the whole configuration
         info = await account.stream(stream)
-        await account.update_stream(without_mark(info.config))
+        await account.update_stream(without_scaling_note(info.config))
         # the stream had limits retention during the scaling, and the update has restored interest retention. Wait until
         # all replicas are current again
         if mark.is_held:

@@ -8,10 +8,10 @@ from typing import Any, Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from symphony_doctor.formats.nats.api_responses import ConsumerInfo, Group, Jsz, StreamInfo
-from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.formats.nats.api_responses import ConsumerInfo, JszReport, RaftGroupInfo, StreamInfo
+from symphony_doctor.jetstream.client import JetStreamClient
 from symphony_doctor.jetstream.errors import RequestFailed
-from symphony_doctor.safety.ledger import ConsumerCopy, Position, StreamCopy, is_durable
+from symphony_doctor.safety.ledger import ConsumerCopy, ConsumerPosition, StreamCopy, is_durable
 
 _ACCOUNTS_PER_PAGE: Final = 256
 _ALL_ACCOUNTS: Final = 2**31 - 1
@@ -50,8 +50,8 @@ class ConsumerRecord(Struct, frozen=True):
     def as_copy(self) -> ConsumerCopy:
         """Convert the consumer to the ledger's type."""
         acknowledged_count, delivered_count = self.counts
-        acknowledged = Position(self.acknowledged, acknowledged_count)
-        delivered = Position(self.delivered, delivered_count)
+        acknowledged = ConsumerPosition(self.acknowledged, acknowledged_count)
+        delivered = ConsumerPosition(self.delivered, delivered_count)
         return ConsumerCopy(self.name, self.config, self.created, delivered, acknowledged, self.leader, (*self.copies,))
 
 
@@ -121,13 +121,13 @@ class _Varz(Struct):
     tags: tuple[str, ...] = ()
 
 
-async def read_state(system: JetStream, server: str) -> ServerState | None:
+async def read_state(system: JetStreamClient, server: str) -> ServerState | None:
     """Query the state of one server by its name; ``None`` if it does not respond."""
     varz = await system.server(server, "VARZ", _Varz)
-    jsz = await system.server(server, "JSZ", Jsz)
+    jsz = await system.server(server, "JSZ", JszReport)
     if varz is None or jsz is None:
         return None
-    meta = jsz.meta_cluster or Group()
+    meta = jsz.meta_cluster or RaftGroupInfo()
     return ServerState(
         name=server,
         id=varz.server_id,
@@ -140,7 +140,7 @@ async def read_state(system: JetStream, server: str) -> ServerState | None:
     )
 
 
-async def read_streams(system: JetStream, server: str) -> tuple[StreamRecord, ...]:
+async def read_streams(system: JetStreamClient, server: str) -> tuple[StreamRecord, ...]:
     """Return all streams of all accounts that a server has, with their consumers. Raises ``RequestFailed``.
 
     JSZ is read in pages of accounts. If there are several, the pages are compared with a list of all accounts, and
@@ -148,7 +148,7 @@ async def read_streams(system: JetStream, server: str) -> tuple[StreamRecord, ..
     """
 
     async def request_jsz(**options: object) -> dict[str, tuple[StreamInfo, ...]]:
-        jsz = await system.server(server, "JSZ", Jsz, _LISTING_SECONDS, accounts=True, **options)
+        jsz = await system.server(server, "JSZ", JszReport, _LISTING_SECONDS, accounts=True, **options)
         if jsz is None:
             raise RequestFailed(f"{server} does not list its streams")
         return {detail.id: detail.stream_detail for detail in jsz.account_details}
@@ -169,7 +169,7 @@ async def read_streams(system: JetStream, server: str) -> tuple[StreamRecord, ..
     return tuple(records)
 
 
-async def read_all_streams(system: JetStream, servers: Iterable[str]) -> tuple[StreamRecord, ...]:
+async def read_all_streams(system: JetStreamClient, servers: Iterable[str]) -> tuple[StreamRecord, ...]:
     """Return the streams of several servers, each once: with the state of its leader, and the consumers of all."""
     merged: dict[tuple[str, str], StreamRecord] = {}
     for server in servers:

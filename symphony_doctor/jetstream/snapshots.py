@@ -19,7 +19,7 @@ from symphony_doctor.atomic_files import write_all, writing
 from symphony_doctor.formats.logs.messages import STORE_REASONS, fatal_reason
 from symphony_doctor.formats.nats.api_responses import Config, StreamInfo
 from symphony_doctor.formats.nats.archive_start import unsized_start
-from symphony_doctor.jetstream.client import PATIENCE, JetStream, retry, until
+from symphony_doctor.jetstream.client import PATIENCE, JetStreamClient, retry, until
 from symphony_doctor.jetstream.closing import for_restore, is_trial, restoring
 from symphony_doctor.jetstream.errors import NAME_TAKEN, NO_ROOM, TEMPORARY, Code, RequestFailed, failing_as, ignoring
 from symphony_doctor.jetstream.scaling import time_to_copy
@@ -30,7 +30,7 @@ _CHUNK_BYTES: Final = 128 * 1024
 _RESPONSE_SECONDS: Final = 30.0
 _RESTORE_SECONDS: Final = 600.0
 
-GIVEN_UP: Final = 6.0
+UPLOAD_ABANDONED_SECONDS: Final = 6.0
 """Seconds until a server has given up an abandoned upload. It then deletes the stream of that name, also a new one
 (jetstream_cluster.go, ``processStreamAssignmentResults``)."""
 
@@ -41,7 +41,7 @@ _BUSY_SECONDS: Final = _RESPONSE_SECONDS + 20.0
 """Seconds after which a server has given up a restore that was interrupted, or lost a request."""
 
 
-class Head(Struct, frozen=True):
+class SnapshotHeader(Struct, frozen=True):
     """The backup.json of ``nats backup``, as the server wrote it."""
 
     config: Config
@@ -54,8 +54,8 @@ class _Upload(Struct):
 
 @asynccontextmanager
 async def snapshot(
-    client: JetStream, stream: StreamInfo, **options: bool
-) -> AsyncIterator[tuple[Head, AsyncIterator[bytes]]]:
+    client: JetStreamClient, stream: StreamInfo, **options: bool
+) -> AsyncIterator[tuple[SnapshotHeader, AsyncIterator[bytes]]]:
     """Start a snapshot of a stream with its consumers, and yield its configuration and state, and its chunks of data.
 
     ``options`` are further fields of the request. Temporary errors are retried. Raises ``RequestFailed``: before
@@ -69,20 +69,20 @@ async def snapshot(
     retried_codes = TEMPORARY if is_in_memory else TEMPORARY | {Code.SNAPSHOT_FAILED}
     async with AsyncExitStack() as subscription:
 
-        async def start() -> tuple[Head, AsyncIterator[bytes]]:
+        async def start() -> tuple[SnapshotHeader, AsyncIterator[bytes]]:
             # a new inbox for each request: a request that timed out can still start a snapshot
             await subscription.aclose()
             inbox = await subscription.enter_async_context(client.inbox(subject))
             body = {"deliver_subject": inbox.subject, "chunk_size": chunk_size, **options}
             # ``patience=0`` turns off the client's own retries, which would reuse the inbox
-            head = await client.read(subject, Head, body, patience=0)
+            head = await client.read(subject, SnapshotHeader, body, patience=0)
             return head, _receive_chunks(client, inbox)
 
         # PATIENCE is the number of seconds for all attempts
         yield await retry(start, poll(PATIENCE), retried_codes)
 
 
-async def _receive_chunks(client: JetStream, inbox: Subscription) -> AsyncIterator[bytes]:
+async def _receive_chunks(client: JetStreamClient, inbox: Subscription) -> AsyncIterator[bytes]:
     """Yield the chunks of a snapshot, and acknowledge them. An empty message ends it.
 
     Raises ``RequestFailed`` if a chunk is missing, or if that last message has an error status.
@@ -104,8 +104,8 @@ async def _receive_chunks(client: JetStream, inbox: Subscription) -> AsyncIterat
 
 
 async def upload(
-    client: JetStream,
-    head: Head,
+    client: JetStreamClient,
+    head: SnapshotHeader,
     archive: BinaryIO,
     advance: Callable[[int], None] = lambda _: None,
     *,
@@ -127,7 +127,9 @@ async def upload(
     with failing_as(f"cannot restore stream {name}"):
         start = BytesIO(_start_without_size(archive, head) if is_unsized else b"")
         # this request creates the stream, and returns the subject to which the chunks go
-        response = await patient_client.change(f"$JS.API.STREAM.RESTORE.{name}", _Upload, Head(head.config, counters))
+        response = await patient_client.change(
+            f"$JS.API.STREAM.RESTORE.{name}", _Upload, SnapshotHeader(head.config, counters)
+        )
         try:
             # send the rewritten start, and then the rest of the file; the content of the responses does not matter
             while chunk := start.read(chunk_size) or archive.read(chunk_size):
@@ -143,7 +145,7 @@ async def upload(
             raise
 
 
-def _start_without_size(archive: BinaryIO, head: Head) -> bytes:
+def _start_without_size(archive: BinaryIO, head: SnapshotHeader) -> bytes:
     """Read the start of an archive, and return it rewritten to declare no size. Raises ``RequestFailed`` if invalid."""
     try:
         return unsized_start(archive, has_consumers=not is_trial(head.config))
@@ -158,7 +160,7 @@ def _seconds_until_upload_is_dropped(error: RequestFailed | OSError) -> float:
     failure, the server still waits for more chunks until it gives up.
     """
     is_ended_by_server = isinstance(error, RequestFailed) and (error.code or 0) > 0
-    return _REMOVAL_SECONDS if is_ended_by_server else GIVEN_UP
+    return _REMOVAL_SECONDS if is_ended_by_server else UPLOAD_ABANDONED_SECONDS
 
 
 def is_store_failure(error: Exception) -> bool:
@@ -172,7 +174,7 @@ def is_store_failure(error: Exception) -> bool:
     return fatal_reason(error.reason) in STORE_REASONS or "failed to store message" in error.reason
 
 
-async def free_name(client: JetStream, name: str) -> None:
+async def free_name(client: JetStreamClient, name: str) -> None:
     """Remove what a failed upload has left: a part of the stream, or an assignment without a stream.
 
     A stream of that name that a client has created is left alone. Failures are ignored.
@@ -185,7 +187,7 @@ async def free_name(client: JetStream, name: str) -> None:
             # a stream that a client has just created is not found at once, so poll for a while, and then ask a last
             # time
             find = partial(client.for_new_streams().find_stream, name)
-            info = await until(find, GIVEN_UP) or await find()
+            info = await until(find, UPLOAD_ABANDONED_SECONDS) or await find()
             # the stream of an unfinished upload is recognised by its configuration
             belongs_to_client = info is not None and not restoring(info.config)
             if belongs_to_client:
@@ -193,7 +195,7 @@ async def free_name(client: JetStream, name: str) -> None:
         await client.delete_stream(name)
 
 
-async def back_up(client: JetStream, stream: StreamInfo, path: Path) -> None:
+async def back_up(client: JetStreamClient, stream: StreamInfo, path: Path) -> None:
     """Back up a stream with its consumers to one file, which is replaced atomically. Raises ``RequestFailed``."""
     try:
         path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -207,11 +209,11 @@ async def back_up(client: JetStream, stream: StreamInfo, path: Path) -> None:
 
 
 @contextmanager
-def opened(path: Path) -> Iterator[tuple[Head, BinaryIO]]:
+def opened(path: Path) -> Iterator[tuple[SnapshotHeader, BinaryIO]]:
     """Yield the head and the archive of a file of ``back_up``. Raises ``RequestFailed``."""
     try:
         with path.open("rb") as file:
-            yield msgspec.json.decode(file.readline(), type=Head), file
+            yield msgspec.json.decode(file.readline(), type=SnapshotHeader), file
     except (OSError, msgspec.DecodeError) as error:
         why = reason_of(error) if isinstance(error, OSError) else "it is not valid"
         raise RequestFailed(f"cannot read the backup {path}: {why}") from None
@@ -225,7 +227,7 @@ def last_sequence(path: Path) -> int | None:
         return int(head.state.get("last_seq", 0))
 
 
-async def restore(client: JetStream, config: Config, path: Path) -> None:
+async def restore(client: JetStreamClient, config: Config, path: Path) -> None:
     """Create a stream with ``config`` from a file that ``back_up`` has written. Raises ``RequestFailed``.
 
     The stream is loaded without its subjects, so that no client writes to it, and gets them in a last update. An upload
@@ -238,7 +240,7 @@ async def restore(client: JetStream, config: Config, path: Path) -> None:
             # this configuration lacks the subjects and sources, and its metadata names the backup
             closed_config = for_restore(config, path.name, head.state.get("consumer_count", 0))
             try:
-                await upload(client, Head(closed_config, head.state), file, is_unsized=True)
+                await upload(client, SnapshotHeader(closed_config, head.state), file, is_unsized=True)
             except RequestFailed as error:
                 # a server could not write the data, and a retry could fill the disks of the others
                 if is_store_failure(error):
@@ -254,7 +256,7 @@ async def restore(client: JetStream, config: Config, path: Path) -> None:
     await client.update_stream(config)
 
 
-async def _remove_interrupted_restore(client: JetStream, name: str, backup_path: Path) -> None:
+async def _remove_interrupted_restore(client: JetStreamClient, name: str, backup_path: Path) -> None:
     """Remove the stream that an interrupted restore has left, if any. Raises ``RequestFailed`` if it is a client's."""
     existing = await client.find_stream(name)
     if existing is None:
@@ -262,5 +264,5 @@ async def _remove_interrupted_restore(client: JetStream, name: str, backup_path:
     if not restoring(existing.config):
         raise RequestFailed(f"a client has created {existing.name} again. Its backup is {backup_path}") from None
     # when a server gives up the abandoned upload, it deletes any stream of that name, also a new one
-    await asyncio.sleep(GIVEN_UP)
+    await asyncio.sleep(UPLOAD_ABANDONED_SECONDS)
     await free_name(client, existing.name)

@@ -13,13 +13,13 @@ from typing import BinaryIO, Final
 
 from msgspec.structs import replace
 
-from symphony_doctor.formats.nats.api_responses import Config, Page
-from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.formats.nats.api_responses import Config, ListPage
+from symphony_doctor.jetstream.client import JetStreamClient
 from symphony_doctor.jetstream.closing import TRIAL, for_restore
 from symphony_doctor.jetstream.concurrency import for_each
-from symphony_doctor.jetstream.connection import RESPONSE
+from symphony_doctor.jetstream.connection import RESPONSE_TIMEOUT_SECONDS
 from symphony_doctor.jetstream.errors import NAME_TAKEN, Code, RequestFailed, ignoring
-from symphony_doctor.jetstream.snapshots import Head, upload
+from symphony_doctor.jetstream.snapshots import SnapshotHeader, upload
 
 _OTHER_NAME: Final = "stream names do not match"
 """The server has unpacked all of a tar file. Its checksums depend on the name, so a trial can get no further."""
@@ -31,7 +31,7 @@ def trial_name(name: str) -> str:
 
 
 @asynccontextmanager
-async def trial_stream(client: JetStream, config: Config, *further_keys: str) -> AsyncIterator[Config]:
+async def trial_stream(client: JetStreamClient, config: Config, *further_keys: str) -> AsyncIterator[Config]:
     """Yield the configuration of a trial stream: a tiny one that tests whether the servers would accept ``config``.
 
     It has the storage, replicas and placement of the original, and the settings that ``further_keys`` name. The
@@ -42,7 +42,7 @@ async def trial_stream(client: JetStream, config: Config, *further_keys: str) ->
     # an account can require max_bytes, so it is 1 if the original has this limit, and otherwise -1 (unlimited)
     limits = {"max_msgs": 1, "max_bytes": min(1, config.get("max_bytes", -1))}
     name = trial_name(config["name"])
-    client = replace(client, seconds=RESPONSE)
+    client = replace(client, seconds=RESPONSE_TIMEOUT_SECONDS)
     await client.delete_stream(name)
     try:
         yield for_restore({**limits, **copied_settings, "name": name}, "trial")
@@ -50,17 +50,17 @@ async def trial_stream(client: JetStream, config: Config, *further_keys: str) ->
         await client.delete_stream(name)
 
 
-async def try_archive(client: JetStream, config: Config, archive: BinaryIO, state: Config) -> None:
+async def try_archive(client: JetStreamClient, config: Config, archive: BinaryIO, state: Config) -> None:
     """Let a server read every message of an archive."""
     async with trial_stream(client, config) as trial:
         try:
-            await upload(client, Head(trial, state), archive, is_unsized=True)
+            await upload(client, SnapshotHeader(trial, state), archive, is_unsized=True)
         except RequestFailed as error:
             if _OTHER_NAME not in error.reason:
                 raise
 
 
-async def try_settings(client: JetStream, config: Config, *, is_clustered: bool) -> None:
+async def try_settings(client: JetStreamClient, config: Config, *, is_clustered: bool) -> None:
     """Test whether the server would accept ``config`` if the existing stream of its name were deleted.
 
     Nothing is changed. The test is a request to restore the stream, which must fail because the stream exists.
@@ -74,14 +74,14 @@ async def try_settings(client: JetStream, config: Config, *, is_clustered: bool)
         # a single server counts the reservations of both the existing and the new stream
         expected_errors |= {Code.NO_STORAGE, Code.NO_MEMORY}
     with ignoring(*expected_errors):
-        await client.read(f"$JS.API.STREAM.RESTORE.{name}", object, Head(config, {}))
+        await client.read(f"$JS.API.STREAM.RESTORE.{name}", object, SnapshotHeader(config, {}))
     for subject in config.get("subjects") or ():
-        page = await client.read("$JS.API.STREAM.NAMES", Page[str], {"subject": subject})
+        page = await client.read("$JS.API.STREAM.NAMES", ListPage[str], {"subject": subject})
         if other_streams := set(page.streams or ()) - {name}:
             raise RequestFailed(f"stream {min(other_streams)} has its subject {subject}")
 
 
-async def try_consumers(client: JetStream, stream: str, configs: Iterable[Config]) -> None:
+async def try_consumers(client: JetStreamClient, stream: str, configs: Iterable[Config]) -> None:
     """Let the server validate the settings of consumers, without creating any. Raises ``RequestFailed`` for a refusal.
 
     Each configuration is sent as an update of a consumer that does not exist. The server checks the settings first.

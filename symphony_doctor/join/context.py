@@ -12,31 +12,31 @@ from msgspec.structs import replace
 from symphony_doctor.changes.account_logins import AccountLogins
 from symphony_doctor.changes.repair_access import system_user
 from symphony_doctor.changes.restarter import Restarter
-from symphony_doctor.changes.session import Change, ChangeSession, GateRefused, Outdated
+from symphony_doctor.changes.session import ChangeSession, ClusterChanged, ConfirmedChange, GateRefused
 from symphony_doctor.changes.system_access import KeyPlan, adding_key, lacks_system_account
 from symphony_doctor.changes.temporary_keys import KeyRecord
-from symphony_doctor.derivation.node_files import NodeFiles, PlannedNode
+from symphony_doctor.derivation.node_files import NodeConfiguration, PlannedNode
 from symphony_doctor.errors import InputError, NotDoneError
-from symphony_doctor.jetstream.client import JetStream, until
+from symphony_doctor.jetstream.client import JetStreamClient, until
 from symphony_doctor.jetstream.concurrency import for_each
 from symphony_doctor.jetstream.errors import TEMPORARY, Code, RequestFailed
 from symphony_doctor.jetstream.ledger import ACCOUNT_INFO
-from symphony_doctor.jetstream.login import Endpoint
+from symphony_doctor.jetstream.login import LoginEndpoint
 from symphony_doctor.jetstream.meta_peers import store_removal
 from symphony_doctor.jetstream.renewing import Renew, connect_renewing
 from symphony_doctor.jetstream.server_reports import ServerState, StreamRecord, read_all_streams, read_state
 from symphony_doctor.join.memory import (
     NamedLoss,
-    bring_back,
-    carry_out,
-    hold,
-    obstacle,
+    back_up_frozen_stream,
+    freeze_streams,
+    memory_backup_refusal,
     restart_losses,
-    volatile,
+    restore_or_unfreeze,
+    streams_only_in_memory,
     with_refills,
 )
-from symphony_doctor.join.record import JoinRecord, Kept, Phase, RecordFile
-from symphony_doctor.join.stops import consent_of_join
+from symphony_doctor.join.record import JoinRecord, PathBackup, Phase, RecordFile
+from symphony_doctor.join.stops import accepted_risks_of_join
 from symphony_doctor.model.action import RepairFailed, RepairRefused, RepairUncertain
 from symphony_doctor.model.command import Operation, confirmation
 from symphony_doctor.model.evidence import Missing
@@ -47,9 +47,9 @@ from symphony_doctor.operations.files import make_directories
 from symphony_doctor.operations.processes import ServerResources
 from symphony_doctor.operations.shell import NodeShell
 from symphony_doctor.polling import poll
-from symphony_doctor.safety.gate import OUTAGE, Consent, Ground, Objection
+from symphony_doctor.safety.gate import OUTAGE, AcceptedRisks, GateRefusal, RefusalKind
 from symphony_doctor.safety.room import Room
-from symphony_doctor.safety.server_files import untested
+from symphony_doctor.safety.server_files import untested_version_refusal
 from symphony_doctor.sources.collect import server_address
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.nats.credentials import Credentials, by_account
@@ -72,14 +72,16 @@ _LOGIN_SECONDS: Final = 24 * 3600.0
 _STREAMS_PER_BATCH: Final = 256
 """Streams that are recorded, changed and compared together."""
 
-_KEY_RESTART: Final = Consent(planned=frozenset({Ground.QUORUM, Ground.REPLICAS, Ground.SINGLE_COPY, Ground.UNKNOWN}))
+_KEY_RESTART: Final = AcceptedRisks(
+    planned=frozenset({RefusalKind.QUORUM, RefusalKind.REPLICAS, RefusalKind.SINGLE_COPY, RefusalKind.UNKNOWN})
+)
 """The accepted risks when a new node that was started by hand restarts to load the system account's key.
 
 The lost peer still counts as a member, so the meta group can pause.
 """
 
 Tell = Callable[[str], None]
-Work = Callable[[JetStream, Sequence[StreamRecord]], Awaitable[None]]
+StreamBatchWork = Callable[[JetStreamClient, Sequence[StreamRecord]], Awaitable[None]]
 """A function that processes some streams of an account, with a client of that account."""
 
 Skipped = Callable[[Sequence[StreamRecord]], None]
@@ -110,11 +112,11 @@ def service_shell(node: PlannedNode) -> NodeShell:
     return replace(node.shell, name=node.name, service=node.shell.filled(node.shell.service))
 
 
-def _configured_resources(files: NodeFiles) -> ServerResources:
+def _configured_resources(files: NodeConfiguration) -> ServerResources:
     return ServerResources.of(files.shell, files.config, f"{files.store}/jetstream")
 
 
-async def find_endpoint(client: str, access: Request) -> tuple[Endpoint, Greeting] | Missing:
+async def find_endpoint(client: str, access: Request) -> tuple[LoginEndpoint, Greeting] | Missing:
     """Read the greeting (the INFO line) of the server at the address ``client``, which is ``host:port``.
 
     Return how to connect to that server, and the greeting; ``Missing`` if it does not respond.
@@ -125,7 +127,7 @@ async def find_endpoint(client: str, access: Request) -> tuple[Endpoint, Greetin
         return response.greeting
     greeting = response.greeting.value
     tls = access.tls.context(client) if greeting.tls_required else None
-    return Endpoint(client, tls, greeting.tls_first), greeting
+    return LoginEndpoint(client, tls, greeting.tls_first), greeting
 
 
 async def require_tested(nodes: Sequence[PlannedNode], access: Request, recorded: str = "") -> str:
@@ -142,7 +144,7 @@ async def require_tested(nodes: Sequence[PlannedNode], access: Request, recorded
         if isinstance(response, tuple):
             _, greeting = response
             version_by_node[node.name] = greeting.version
-    if reason := untested(version_by_node):
+    if reason := untested_version_refusal(version_by_node):
         raise InputError(f"{reason}. Nothing was changed")
     return version_by_node.get(primary.name, "")
 
@@ -153,7 +155,7 @@ class JoinContext:
     The credentials of the session's request are those of the system account. A join that only writes files has none.
     """
 
-    current_change: Change
+    current_change: ConfirmedChange
     """set within ``change``"""
 
     def __init__(
@@ -166,7 +168,7 @@ class JoinContext:
         self.record = record
         self.file = file
         self.session = session
-        self.tell = session.dialogue.tell
+        self.notify = session.dialogue.notify
         self.confirmed: Collection[str] = ()
         """the names that confirm losses found during a resumed join, which has no plan to confirm them in"""
         self._is_running_by_name: dict[str, bool] = {}
@@ -174,7 +176,7 @@ class JoinContext:
         self._key_record = KeyRecord(session.journal)
         self._used_accounts = {*record.keys, *(stream.account for stream in record.streams)}
         """the accounts to which this join or an earlier call of it may have added a temporary signing key"""
-        self._endpoint = Endpoint(self.primary.client)
+        self._endpoint = LoginEndpoint(self.primary.client)
         self.server_name = self.primary.name
         """the name under which the primary's server runs now"""
         # Not ``session.keys``, which removes a key when its login ends, and needs a snapshot with running servers.
@@ -192,14 +194,14 @@ class JoinContext:
     async def change(self, question: str, verify: Callable[[], Awaitable[None]] | None = None) -> AsyncIterator[None]:
         """Ask the user the ``question``, and lock all nodes that exist. Nodes can stop and start only in this block.
 
-        Under the locks, raise ``Outdated`` if another join has written the record since it was loaded. Then call
+        Under the locks, raise ``ClusterChanged`` if another join has written the record since it was loaded. Then call
         ``verify``, which raises if the plan is no longer right. From then on, the session reads all nodes of the join.
         """
         existing_shells = [node.shell for node in self.nodes if await node.shell.exists(node.shell.directory)]
         async with self.session.change(question, nodes=existing_shells) as change:
             self.current_change = change
             if self.file.has_changed():
-                raise Outdated("another join has run")
+                raise ClusterChanged("another join has run")
             if verify is not None:
                 await verify()
             # earlier releases wrote temporary signing keys to the record; move them to the journal, for their removal
@@ -234,7 +236,7 @@ class JoinContext:
         """Record a path and its backup ``kept`` before it is replaced. A repeated attempt keeps the first entry."""
         if not self.record.is_noted(node_index, path):
             is_new = not await self.nodes[node_index].shell.exists(path)
-            self.record.kept.append(Kept(node_index, path, kept, is_new))
+            self.record.kept.append(PathBackup(node_index, path, kept, is_new))
             self.save()
 
     def kept(self, path: str) -> str:
@@ -242,7 +244,7 @@ class JoinContext:
         folder, _, name = path.rpartition("/")
         return f"{folder}/before-join-{self.record.mark}/{name}"
 
-    def kept_storage(self, node: NodeFiles) -> str:
+    def storage_backup_path(self, node: NodeConfiguration) -> str:
         """Return the backup path for a node's storage, which is on the same disk."""
         return f"{node.store}/before-join-{self.record.mark}/storage"
 
@@ -251,14 +253,14 @@ class JoinContext:
     async def stop(
         self,
         nodes: Iterable[PlannedNode],
-        consent: Consent = OUTAGE,
+        accepted_risks: AcceptedRisks = OUTAGE,
         verify: Callable[[], Awaitable[None]] | None = None,
     ) -> None:
         """Stop nodes one after the other, except those that this join has already stopped. Raises ``GateRefused``.
 
-        ``consent`` has the accepted risks. By default these are all, because the stop is part of the planned outage
-        that ``check_stops`` has just checked. ``verify`` runs after the gate has agreed, and can prevent the stop by
-        raising.
+        ``accepted_risks`` has the accepted risks. By default these are all, because the stop is part of the planned
+        outage that ``check_stops`` has just checked. ``verify`` runs after the gate has agreed, and can prevent the
+        stop by raising.
         """
         nodes_to_stop = [node for node in nodes if self._is_running_by_name.get(node.name) is not False]
 
@@ -267,11 +269,13 @@ class JoinContext:
                 await verify()
             for node in nodes_to_stop:
                 self._is_running_by_name.pop(node.name, None)  # its state is unknown if the stop fails
-                self.tell(f"Stopping {node.name}")
+                self.notify(f"Stopping {node.name}")
 
         resources_by_node = {node.name: self._server_resources(node, node.before) for node in nodes_to_stop}
         shells = [service_shell(node) for node in nodes_to_stop]
-        await self.current_change.stop(shells, consent, ready=before_first_stop, resources_by_node=resources_by_node)
+        await self.current_change.stop(
+            shells, accepted_risks, ready=before_first_stop, resources_by_node=resources_by_node
+        )
         for node in nodes_to_stop:
             self._is_running_by_name[node.name] = False
 
@@ -281,11 +285,11 @@ class JoinContext:
             # remove the entry meanwhile, because the node's state is unknown if the start fails
             is_running = self._is_running_by_name.pop(node.name, False)
             if not is_running:
-                self.tell(f"Starting {node.name}")
+                self.notify(f"Starting {node.name}")
                 await self.current_change.start_saved(service_shell(node), self._server_resources(node, node.after))
             self._is_running_by_name[node.name] = True
 
-    def _server_resources(self, node: PlannedNode, files: NodeFiles) -> ServerResources:
+    def _server_resources(self, node: PlannedNode, files: NodeConfiguration) -> ServerResources:
         """Return the store and the ports of a node with its old or new ``files``.
 
         A new node on the primary's machine can have a copy of the primary's files, whose ports are not its own.
@@ -324,18 +328,18 @@ class JoinContext:
         session.read_from(replace(request, credentials=credentials))
 
     @asynccontextmanager
-    async def holding_interest(self) -> AsyncIterator[None]:
+    async def protecting_interest_streams(self) -> AsyncIterator[None]:
         """Protect the interest streams in a block that gives the replicas of the replaced nodes to empty servers."""
         if self.record.replaced:
             await self.session.observe()
-        async with self.current_change.holding_interest(self.record.replaced):
+        async with self.current_change.protecting_interest_streams(self.record.replaced):
             yield
 
     def restarter(self) -> Restarter:
         """Return the restarter for the members of a cluster that keeps serving."""
-        return Restarter(self.current_change, Consent(pauses=True))
+        return Restarter(self.current_change, AcceptedRisks(pauses=True))
 
-    async def restart(self, system: JetStream, node: PlannedNode, why: str) -> bool:
+    async def restart(self, system: JetStreamClient, node: PlannedNode, why: str) -> bool:
         """Restart a node if that is safe, and print ``why``. Return true if it restarted; otherwise print the refusal.
 
         A restart helps if routes have missed subscriptions, as on a busy machine. It is unsafe if the gate refuses it,
@@ -344,27 +348,27 @@ class JoinContext:
 
         async def require_no_loss_in_memory() -> None:
             if await self._may_lose_memory_stream(system, node):
-                refusal = Objection(Ground.MEMORY, "It may have the only copy of a stream in memory")
+                refusal = GateRefusal(RefusalKind.MEMORY, "It may have the only copy of a stream in memory")
                 raise GateRefused((node.name,), Operation.STOP, refusal)
-            self.tell(f"Restarting {node.name}, because {why}")
+            self.notify(f"Restarting {node.name}, because {why}")
 
         # a cluster that this join creates has no clients yet that rely on its quorum
-        accepted_risks = consent_of_join(returns=True, keeps_quorum=self.record.grows)
+        accepted_risks = accepted_risks_of_join(returns=True, keeps_quorum=self.record.grows)
         try:
             await self.stop((node,), accepted_risks, require_no_loss_in_memory)
         except GateRefused as error:
-            self.tell(str(error))
+            self.notify(str(error))
             return False
         await self.start((node,))
         return True
 
-    async def _may_lose_memory_stream(self, system: JetStream, node: PlannedNode) -> bool:
+    async def _may_lose_memory_stream(self, system: JetStreamClient, node: PlannedNode) -> bool:
         """Tell whether a node may have the only replica of a stream in memory that has had messages."""
         if await read_state(system, node.name) is None:
             # The server does not respond. Trust it only if it is added to an existing cluster, or if the join has given
             # no stream to a new node yet.
             return not (self.record.grows or self.record.phase is Phase.PREPARED)
-        memory_streams = volatile(await self.streams(system, (node.name,)))
+        memory_streams = streams_only_in_memory(await self.streams(system, (node.name,)))
         return any(stream.last and stream.config["num_replicas"] == 1 for stream in memory_streams)
 
     # --- servers -----------------------------------------------------------------------------------------------------
@@ -375,7 +379,7 @@ class JoinContext:
         return access.credentials is not None and isinstance(await find_endpoint(self.primary.client, access), tuple)
 
     @asynccontextmanager
-    async def system(self) -> AsyncIterator[JetStream]:
+    async def system(self) -> AsyncIterator[JetStreamClient]:
         """Wait until the primary accepts clients, and yield a client of the system account that is connected to it.
 
         Raises ``JoinFailed`` without credentials or after a timeout, and ``NodeFailed`` if a started process has
@@ -402,7 +406,9 @@ class JoinContext:
             yield client
 
     @asynccontextmanager
-    async def _connect(self, login: Credentials, label: str, renew: Renew | None = None) -> AsyncIterator[JetStream]:
+    async def _connect(
+        self, login: Credentials, label: str, renew: Renew | None = None
+    ) -> AsyncIterator[JetStreamClient]:
         """Yield a client that is connected to the primary. ``renew`` makes a new user if the server rejects ``login``.
 
         A failed login or request in the block raises ``JoinFailed``, whose message begins with ``label``.
@@ -416,35 +422,35 @@ class JoinContext:
             raise JoinFailed(f"{label}: {error}") from None
 
     @asynccontextmanager
-    async def all_running(self) -> AsyncIterator[JetStream]:
+    async def all_running(self) -> AsyncIterator[JetStreamClient]:
         """Start all nodes, and yield a client of the system account when the meta group has them."""
         await self.start(self.nodes)
         async with self.system() as system:
             await self.members(system)
             yield system
 
-    async def state(self, system: JetStream, server: str = "") -> ServerState:
+    async def state(self, system: JetStreamClient, server: str = "") -> ServerState:
         """Return what a server reports of itself, by default the primary."""
         state = await until(lambda: read_state(system, server or self.server_name), _RESPONSE_SECONDS, _POLL_SECONDS)
         if not state:
             raise JoinFailed(f"{server or self.primary.name} does not respond to requests of the system account")
         return state
 
-    async def verify_versions(self, system: JetStream, servers: Iterable[str]) -> None:
+    async def verify_versions(self, system: JetStreamClient, servers: Iterable[str]) -> None:
         """Raise ``JoinFailed`` if a server runs an untested NATS version. The plan cannot see a node that is down."""
-        if reason := untested({name: (await self.state(system, name)).version for name in servers}):
+        if reason := untested_version_refusal({name: (await self.state(system, name)).version for name in servers}):
             raise JoinFailed(reason)
 
     async def room(self) -> Room:
         """Read the cluster again, and return the room that its servers and accounts have for replicas."""
         return Room.of_cluster(await self.session.observe())
 
-    async def leader(self, system: JetStream) -> ServerState | None:
+    async def leader(self, system: JetStreamClient) -> ServerState | None:
         """Return what the meta leader reports of itself, if there is one."""
         name = (await self.state(system)).leader
         return await read_state(system, name) if name else None
 
-    async def members(self, system: JetStream, wanted: Iterable[str] = ()) -> None:
+    async def members(self, system: JetStreamClient, wanted: Iterable[str] = ()) -> None:
         """Wait until the meta leader reports the ``wanted`` nodes, by default all, as current. Raises ``JoinFailed``.
 
         A new node that is still missing after ``_LATE_NODE_SECONDS`` is restarted once, because its routes may have
@@ -469,19 +475,19 @@ class JoinContext:
             raise JoinFailed(f"no meta leader within {timeout_seconds:g} s. Check the routes between the nodes")
         raise JoinFailed(f"nodes missing in the meta group: {', '.join(sorted(missing_names))}. Check their logs")
 
-    async def _restart_late_nodes(self, system: JetStream, missing_names: set[str]) -> None:
+    async def _restart_late_nodes(self, system: JetStreamClient, missing_names: set[str]) -> None:
         """Restart the new nodes that the meta group still lacks, because their routes may have missed subscriptions."""
         late_new_nodes = [node for node in self.others if node.name in missing_names and not node.is_member]
         for node in late_new_nodes:
             await self.restart(system, node, "the meta group does not have it yet")
 
-    async def remove(self, system: JetStream, name: str) -> None:
+    async def remove(self, system: JetStreamClient, name: str) -> None:
         """Remove a node that is down from the meta group, which gives its replicas to other nodes.
 
         Retry until the meta leader confirms the removal. Raises ``JoinFailed`` if the node stays up, or no server
         leads.
         """
-        self.tell(f"Removing {name} from the cluster")
+        self.notify(f"Removing {name} from the cluster")
         async for _ in poll(_RESPONSE_SECONDS, _POLL_SECONDS):
             leader = await self.leader(system)
             # ``peers`` are the current ones, and a node that still follows the leader must not be removed
@@ -490,24 +496,24 @@ class JoinContext:
             is_removed = await _request_removal(system, name)
             if is_removed:
                 if warning := await store_removal(system, leader.name):
-                    self.tell(warning)
+                    self.notify(warning)
                 return
         raise JoinFailed(
             f"cannot remove {name}: it is up, or the meta group has no leader. Stop it and run the same command again"
         )
 
-    async def streams(self, system: JetStream, servers: Iterable[str] | None = None) -> tuple[StreamRecord, ...]:
+    async def streams(self, system: JetStreamClient, servers: Iterable[str] | None = None) -> tuple[StreamRecord, ...]:
         """Return the streams of some servers, by default of all nodes."""
         names = [node.name for node in self.nodes] if servers is None else servers
         return with_refills(await read_all_streams(system, names), self.record.refilled)
 
     # --- accounts ----------------------------------------------------------------------------------------------------
 
-    async def blocked_accounts(self, system: JetStream, streams: Sequence[StreamRecord]) -> dict[str, str]:
+    async def blocked_accounts(self, system: JetStreamClient, streams: Sequence[StreamRecord]) -> dict[str, str]:
         """Return the accounts that have data but allow no login, each with the reason."""
         reason_by_account = {}
         for account in dict.fromkeys(stream.account for stream in with_own_data(streams)):
-            if reason := await self.logins.obstacle(system, account):
+            if reason := await self.logins.refusal(system, account):
                 reason_by_account[account] = reason
         return reason_by_account
 
@@ -526,7 +532,7 @@ class JoinContext:
             # a cluster without a meta leader does not respond to JetStream requests, so only the login is tested there
             has_jetstream_api = bool(state.leader) or not state.is_clustered
 
-            async def read_account_info(client: JetStream, _: Sequence[StreamRecord]) -> None:
+            async def read_account_info(client: JetStreamClient, _: Sequence[StreamRecord]) -> None:
                 if has_jetstream_api:
                     await client.read(ACCOUNT_INFO, object)
 
@@ -539,9 +545,9 @@ class JoinContext:
 
     async def in_accounts(
         self,
-        system: JetStream,
+        system: JetStreamClient,
         streams: Iterable[StreamRecord],
-        work: Work,
+        work: StreamBatchWork,
         servers: int,
         *,
         skipped: Skipped | None = None,
@@ -573,7 +579,7 @@ class JoinContext:
 
         await for_each(process_account, streams_by_account, _ACCOUNTS_AT_ONCE)
 
-    async def left_keys(self) -> list[tuple[str, str]]:
+    async def unremoved_keys(self) -> list[tuple[str, str]]:
         """Return the account and public key of each temporary signing key that is still to be removed.
 
         The journal also has keys of other clusters. So only the accounts of this join, or in the primary's resolver,
@@ -586,16 +592,16 @@ class JoinContext:
             if account in self._used_accounts or f"{account}.jwt" in jwt_files
         ]
 
-    async def remove_keys(self, system: JetStream, servers: int) -> None:
+    async def remove_keys(self, system: JetStreamClient, servers: int) -> None:
         """Remove the temporary signing keys from all accounts. At least ``servers`` servers must confirm each removal.
 
         A key whose removal is unconfirmed stays in the journal, with a warning.
         """
-        for account, key in await self.left_keys():
+        for account, key in await self.unremoved_keys():
             if await self.logins.remove_key(system, account, key, servers):
                 self._key_record.removed(account, key)
             else:
-                self.tell(
+                self.notify(
                     f"WARNING: account {account} may still have the temporary signing key {key}: not every server "
                     "returned its JWT. The next join or fix removes it."
                 )
@@ -621,10 +627,10 @@ class JoinContext:
             options = " ".join(dict.fromkeys(confirmation(loss.name) for loss in unconfirmed))
             raise JoinFailed(f"{descriptions}. To confirm that, use {options}")
         for loss in new_losses:
-            self.tell(f"WARNING: {loss.text}.")
+            self.notify(f"WARNING: {loss.text}.")
         self.record.confirmed += tuple(dict.fromkeys(loss.key for loss in new_losses))
 
-    async def carry_out(self, system: JetStream, cluster: str, servers: int) -> None:
+    async def back_up_memory_streams(self, system: JetStreamClient, cluster: str, servers: int) -> None:
         """Freeze and back up the recorded streams in memory, so that they can be restored after their server's restart.
 
         ``cluster`` is the name of the cluster that will get them, or empty for a standalone server. ``servers`` is the
@@ -634,7 +640,9 @@ class JoinContext:
         state = await self.state(system)
         streams = self.record.streams
         self.require_confirmed(list(restart_losses(streams, state, cluster)))
-        streams_to_save = [stream for stream in volatile(streams) if not obstacle(stream, state, cluster)]
+        streams_to_save = [
+            stream for stream in streams_only_in_memory(streams) if not memory_backup_refusal(stream, state, cluster)
+        ]
         # record them before they are frozen, so that a later call can unfreeze them after an interruption
         self.record.carried = tuple(stream.key for stream in streams_to_save)
         self.record.is_held = bool(streams_to_save)
@@ -642,19 +650,19 @@ class JoinContext:
         if not streams_to_save:
             return
 
-        async def freeze_and_back_up(client: JetStream, batch: Sequence[StreamRecord]) -> None:
-            await hold(client, batch)
+        async def freeze_and_back_up(client: JetStreamClient, batch: Sequence[StreamRecord]) -> None:
+            await freeze_streams(client, batch)
             for stream in batch:
-                await carry_out(client, stream, self.file.backup(self.record, stream))
+                await back_up_frozen_stream(client, stream, self.file.backup(self.record, stream))
 
-        self.tell(f"Backing up {len(streams_to_save)} streams in memory")
+        self.notify(f"Backing up {len(streams_to_save)} streams in memory")
         try:
             await self.in_accounts(system, streams_to_save, freeze_and_back_up, servers)
         except RequestFailed:
             await self.bring_back(system, servers)
             raise
 
-    async def bring_back(self, system: JetStream, servers: int) -> None:
+    async def bring_back(self, system: JetStreamClient, servers: int) -> None:
         """Put the streams in memory that this join has frozen and backed up into service again, if there are any.
 
         A stream is restored from its backup if its server has restarted, and otherwise only unfrozen. Any loss is added
@@ -667,19 +675,19 @@ class JoinContext:
         # mirrors come last, because a mirror needs its origin
         saved_streams.sort(key=lambda stream: stream.is_mirror)
 
-        async def restore_batch(client: JetStream, batch: Sequence[StreamRecord]) -> None:
+        async def restore_batch(client: JetStreamClient, batch: Sequence[StreamRecord]) -> None:
             for stream in batch:
-                loss = await bring_back(client, stream, self.file.backup(self.record, stream))
+                loss = await restore_or_unfreeze(client, stream, self.file.backup(self.record, stream))
                 if loss and loss not in self.record.lost:
                     self.record.lost.append(loss)
 
-        self.tell(f"Restoring {len(saved_streams)} streams in memory")
+        self.notify(f"Restoring {len(saved_streams)} streams in memory")
         await self.in_accounts(system, saved_streams, restore_batch, servers)
         self.record.is_held = False
         self.save()
 
 
-async def _request_removal(system: JetStream, name: str) -> bool:
+async def _request_removal(system: JetStreamClient, name: str) -> bool:
     """Request the removal of a peer, and return true if the meta leader responds that it is not a member.
 
     Only this response proves it: a leader does not list the peers that it has not seen since its start.
@@ -695,4 +703,4 @@ async def _request_removal(system: JetStream, name: str) -> bool:
 
 def with_own_data(streams: Sequence[StreamRecord]) -> list[StreamRecord]:
     """Return all streams except the mirrors in memory that their origins refill."""
-    return [*(stream for stream in streams if stream.is_file), *volatile(streams)]
+    return [*(stream for stream in streams if stream.is_file), *streams_only_in_memory(streams)]

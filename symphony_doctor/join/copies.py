@@ -10,7 +10,7 @@ from collections.abc import Iterable, Sequence
 
 from msgspec import Struct
 
-from symphony_doctor.derivation.node_files import NodeFiles, PlannedNode
+from symphony_doctor.derivation.node_files import NodeConfiguration, PlannedNode
 from symphony_doctor.errors import InputError
 from symphony_doctor.jetstream.server_reports import StreamRecord
 from symphony_doctor.join.context import JoinContext
@@ -73,7 +73,7 @@ async def _remaining_copies(context: JoinContext) -> list[_Copy]:
     # a single instance may have run since an earlier backup, so it is copied again
     needs_backup = not new_nodes_get_store or record.phase is Phase.RECORDED
     if needs_backup:
-        backup_folder, _, _ = context.kept_storage(primary.before).rpartition("/")
+        backup_folder, _, _ = context.storage_backup_path(primary.before).rpartition("/")
         partial_bytes = 0
         for attempt in await primary.shell.names(backup_folder):
             partial_paths = remains_of(f"{backup_folder}/{attempt}/jetstream{PARTIAL_SUFFIX}")
@@ -134,7 +134,7 @@ async def _server_disk(node: PlannedNode, primary: PlannedNode) -> _Disk:
     return await _disk_of(node.after, f"{store}/jetstream" if node is primary else store)
 
 
-async def _disk_of(node: NodeFiles, path: str) -> _Disk:
+async def _disk_of(node: NodeConfiguration, path: str) -> _Disk:
     """Return the disk of a directory, or of its nearest parent that exists. Links are followed."""
     place = await locate(node.shell, path)
     return _Disk((node.machine, place.device), place.free_bytes)

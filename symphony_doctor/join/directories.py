@@ -6,13 +6,13 @@ from collections.abc import Sequence
 from itertools import permutations
 from typing import Final
 
-from symphony_doctor.derivation.node_files import NodeFiles, PlannedNode
+from symphony_doctor.derivation.node_files import NodeConfiguration, PlannedNode
 from symphony_doctor.errors import InputError
 from symphony_doctor.formats.printable import printable
 from symphony_doctor.model.command import repair_advice
 from symphony_doctor.model.restore_points import UNFINISHED_COPY
 from symphony_doctor.operations.directory_identity import DirectoryIdentity, identify
-from symphony_doctor.operations.places import Place, locate
+from symphony_doctor.operations.places import PathLocation, locate
 
 _STORE: Final = "jetstream.store_dir"
 
@@ -51,7 +51,7 @@ async def _require_movable_directories(node: PlannedNode) -> None:
             )
 
 
-async def _locate_safely(node: PlannedNode, path: str) -> Place:
+async def _locate_safely(node: PlannedNode, path: str) -> PathLocation:
     """Return the place of a path. Raise ``InputError`` if it is behind a link through which the doctor never writes."""
     place = await locate(node.shell, path)
     if place.unsafe_link:
@@ -79,7 +79,7 @@ async def require_own_directories(nodes: Sequence[PlannedNode]) -> None:
                 )
 
 
-async def _identities(files: NodeFiles) -> dict[str, DirectoryIdentity]:
+async def _identities(files: NodeConfiguration) -> dict[str, DirectoryIdentity]:
     """Return the store and the resolver directory of a node, by their settings."""
     store = await identify(files.shell, f"{files.store}/jetstream")
     return {_STORE: store, "resolver.dir": await identify(files.shell, files.accounts)}

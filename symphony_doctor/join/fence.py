@@ -22,7 +22,7 @@ _AUTHORIZATION: Final = ("cluster", "authorization")
 _LOGIN: Final = re.compile(r"(?<=://)([^@]*@)?")
 
 
-def fenced(nodes: Sequence[PlannedNode], mark: str) -> tuple[PlannedNode, ...]:
+def with_new_route_password(nodes: Sequence[PlannedNode], mark: str) -> tuple[PlannedNode, ...]:
     """Return the nodes with a new route password.
 
     The password is derived from the primary's seeds and from ``mark``, the ID of the join. So a continued join gets

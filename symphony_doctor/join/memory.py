@@ -17,7 +17,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from symphony_doctor.formats.nats.api_responses import StreamInfo
-from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.jetstream.client import JetStreamClient
 from symphony_doctor.jetstream.closing import close_stream, closed, is_closed, restoring
 from symphony_doctor.jetstream.concurrency import for_each
 from symphony_doctor.jetstream.errors import NO_ROOM, RequestFailed, failing_as, ignoring
@@ -59,7 +59,7 @@ class NamedLoss(Struct, frozen=True):
         return f"{self.sentence} (account {self.account})" if self.account else self.sentence
 
 
-def volatile(streams: Collection[StreamRecord]) -> list[StreamRecord]:
+def streams_only_in_memory(streams: Collection[StreamRecord]) -> list[StreamRecord]:
     """Return the memory streams whose messages or consumer positions no origin can restore."""
     return [
         stream
@@ -93,7 +93,7 @@ def _is_refilled_by_origin(stream: StreamRecord) -> bool:
     return stream.is_mirror and (stream.refills or is_system_view(stream.config["mirror"]["name"], "memory"))
 
 
-def refilled(cluster: Cluster) -> tuple[tuple[str, str], ...]:
+def refillable_mirrors(cluster: Cluster) -> tuple[tuple[str, str], ...]:
     """Return account and name of the mirrors in memory whose origins have all their messages."""
     origins = Origins(cluster)
     mirrors = (stream for stream in cluster.streams if stream.config.mirror is not None and not stream.config.is_file)
@@ -101,7 +101,7 @@ def refilled(cluster: Cluster) -> tuple[tuple[str, str], ...]:
 
 
 def with_refills(streams: Iterable[StreamRecord], keys: Iterable[tuple[str, str]]) -> tuple[StreamRecord, ...]:
-    """Return the streams with ``refills`` set on those in ``keys``, the result of ``refilled``."""
+    """Return the streams with ``refills`` set on those in ``keys``, the result of ``refillable_mirrors``."""
     refilled_keys = set(keys)
     return tuple(replace(stream, refills=stream.key in refilled_keys) for stream in streams)
 
@@ -110,7 +110,7 @@ def _consumers_with_position(stream: StreamRecord) -> list[str]:
     return [consumer.name for consumer in stream.consumers if consumer.is_durable and consumer.delivered]
 
 
-def obstacle(stream: StreamRecord, server: ServerState, cluster: str) -> str:
+def memory_backup_refusal(stream: StreamRecord, server: ServerState, cluster: str) -> str:
     """Return the reason why a memory stream cannot be backed up and restored; an empty string if it can.
 
     ``cluster`` is the name of the cluster in which the stream is to be restored, or empty for a standalone server.
@@ -148,10 +148,10 @@ def restart_losses(streams: Collection[StreamRecord], server: ServerState, clust
 
 def _memory_stream_losses(streams: Collection[StreamRecord], server: ServerState, cluster: str) -> Iterator[NamedLoss]:
     """Yield a loss for each memory stream that cannot be backed up, or whose backup lacks some acknowledgements."""
-    for stream in volatile(streams):
+    for stream in streams_only_in_memory(streams):
         # a work queue can be empty at this moment, and have messages at the next
         has_had_messages = bool(stream.last)
-        refusal = obstacle(stream, server, cluster) if has_had_messages else ""
+        refusal = memory_backup_refusal(stream, server, cluster) if has_had_messages else ""
         if refusal:
             positions = " and the positions of its consumers" if _consumers_with_position(stream) else ""
             sentence = (
@@ -190,7 +190,7 @@ def placeholder(stream: StreamRecord) -> dict[str, Any]:
     return closed({**settings, "num_replicas": 1}, _PLACEHOLDER)
 
 
-async def hold(client: JetStream, streams: Iterable[StreamRecord]) -> None:
+async def freeze_streams(client: JetStreamClient, streams: Iterable[StreamRecord]) -> None:
     """Freeze streams for their backup: detach their subjects and pause their durable consumers.
 
     Their server then acknowledges no message that the backup lacks.
@@ -209,7 +209,7 @@ async def hold(client: JetStream, streams: Iterable[StreamRecord]) -> None:
     await for_each(freeze, streams)
 
 
-async def carry_out(client: JetStream, stream: StreamRecord, path: Path) -> None:
+async def back_up_frozen_stream(client: JetStreamClient, stream: StreamRecord, path: Path) -> None:
     """Back up a frozen stream to ``path``, and test that the server can restore its settings, consumers and messages.
 
     Do nothing if a client has deleted the stream. If only its placeholder exists, the earlier backup stays. Raises
@@ -226,7 +226,7 @@ async def carry_out(client: JetStream, stream: StreamRecord, path: Path) -> None
                 await try_archive(client, config, file, head.state)
 
 
-async def bring_back(client: JetStream, stream: StreamRecord, path: Path) -> str:
+async def restore_or_unfreeze(client: JetStreamClient, stream: StreamRecord, path: Path) -> str:
     """Put a frozen memory stream back into service. Return a sentence on any loss, else an empty string.
 
     If the stream has survived, unfreeze it. If a restart has lost it, restore it from the backup at ``path``, or create
@@ -248,7 +248,7 @@ async def bring_back(client: JetStream, stream: StreamRecord, path: Path) -> str
 
 
 async def _clear_for_restore(
-    client: JetStream, name: str, info: StreamInfo, backup_path: Path, backup_end: int | None
+    client: JetStreamClient, name: str, info: StreamInfo, backup_path: Path, backup_end: int | None
 ) -> bool:
     """Make way for the restore of a stream whose name is in use. Return false if the existing stream must stay.
 
@@ -266,20 +266,20 @@ async def _clear_for_restore(
     return False
 
 
-async def _unfreeze(client: JetStream, stream: StreamRecord) -> None:
+async def _unfreeze(client: JetStreamClient, stream: StreamRecord) -> None:
     """Give a frozen stream its original configuration back."""
     # an interrupted test of the backup can have left its trial stream
     await client.delete_stream(trial_name(stream.name))
     await client.update_stream(stream.config)
 
 
-async def _resume_durable_consumers(client: JetStream, stream: StreamRecord) -> None:
+async def _resume_durable_consumers(client: JetStreamClient, stream: StreamRecord) -> None:
     for consumer in stream.consumers:
         if consumer.is_durable:
             await _resume_consumer(client, stream.name, consumer)
 
 
-async def create_again(client: JetStream, stream: StreamRecord) -> None:
+async def create_again(client: JetStreamClient, stream: StreamRecord) -> None:
     """Create an empty stream with its durable consumers, unless a client has done so."""
     if await client.find_stream(stream.name) is None:
         config = {**stream.config, "num_replicas": 1}
@@ -289,7 +289,7 @@ async def create_again(client: JetStream, stream: StreamRecord) -> None:
     await create_consumers(client, stream)
 
 
-async def create_consumers(client: JetStream, stream: StreamRecord) -> None:
+async def create_consumers(client: JetStreamClient, stream: StreamRecord) -> None:
     """Recreate the durable consumers that were in memory when their server stopped."""
     for consumer in stream.consumers:
         is_lost = consumer.is_durable and not (stream.is_file and consumer.is_kept)
@@ -298,7 +298,7 @@ async def create_consumers(client: JetStream, stream: StreamRecord) -> None:
             await client.create_consumer(stream.name, {**consumer.config, "num_replicas": replicas})
 
 
-async def _resume_consumer(client: JetStream, stream: str, consumer: ConsumerRecord) -> None:
+async def _resume_consumer(client: JetStreamClient, stream: str, consumer: ConsumerRecord) -> None:
     """End the pause for the backup, by giving a consumer its original ``pause_until``.
 
     Retry for a while, because a cluster confirms a restore before it has assigned the consumers.

@@ -10,7 +10,7 @@ from msgspec import Struct, field
 
 from symphony_doctor.changes.session import GateRefused
 from symphony_doctor.derivation.node_files import PlannedNode
-from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.jetstream.client import JetStreamClient
 from symphony_doctor.join.context import JoinContext, service_shell
 from symphony_doctor.model.command import Operation
 from symphony_doctor.safety.recovery import server_id
@@ -42,7 +42,7 @@ async def load_routes(context: JoinContext) -> list[str]:
         try:
             before_restart = await restarter.control(service_shell(node), Operation.RESTART)
         except GateRefused as error:
-            context.tell(str(error))
+            context.notify(str(error))
             refused_names.append(node.name)
         else:
             _, cluster_before = before_restart
@@ -51,7 +51,7 @@ async def load_routes(context: JoinContext) -> list[str]:
     return refused_names
 
 
-async def _has_other_routes(system: JetStream, node: PlannedNode) -> bool:
+async def _has_other_routes(system: JetStreamClient, node: PlannedNode) -> bool:
     """Tell whether a server runs with other routes than its planned nats.config has; false if that is unknown."""
     varz = await system.server(node.name, "VARZ", _Varz)
     cluster_block = node.after.config.cluster if node.after.config else None

@@ -11,19 +11,19 @@ from msgspec import Struct, field
 from msgspec.structs import replace
 
 from symphony_doctor.changes.session import ChangeSession
-from symphony_doctor.changes.system_key import seed_holder
-from symphony_doctor.derivation.node_files import NodeFiles, PlannedNode, plan_nodes, read_nodes
+from symphony_doctor.changes.system_key import node_with_operator_seed
+from symphony_doctor.derivation.node_files import NodeConfiguration, PlannedNode, plan_nodes, read_nodes
 from symphony_doctor.derivation.route_hosts import resolve
 from symphony_doctor.errors import InputError, UsageError
-from symphony_doctor.jetstream.client import JetStream
-from symphony_doctor.jetstream.login import Endpoint, connect
+from symphony_doctor.jetstream.client import JetStreamClient
+from symphony_doctor.jetstream.login import LoginEndpoint, connect
 from symphony_doctor.jetstream.server_reports import ServerState, StreamRecord, read_all_streams, read_state
 from symphony_doctor.join.certificates import certificate_copies
 from symphony_doctor.join.context import find_endpoint, request_for, require_tested, with_own_data
 from symphony_doctor.join.copies import free_beside_copy, require_room
 from symphony_doctor.join.directories import require_usable_directories
-from symphony_doctor.join.fence import fenced
-from symphony_doctor.join.memory import NamedLoss, refilled, restart_losses, with_refills
+from symphony_doctor.join.fence import with_new_route_password
+from symphony_doctor.join.memory import NamedLoss, refillable_mirrors, restart_losses, with_refills
 from symphony_doctor.join.replacement import (
     Replacement,
     plan_replacement,
@@ -135,7 +135,7 @@ async def plan_join(
     access = session.request
     needs_key = access.credentials is None
     if access.credentials is not None:
-        state, leader, streams = await _primary(files[0], access, access.credentials, replaced, torn)
+        state, leader, streams = await _query_primary(files[0], access, access.credentials, replaced, torn)
     elif replaced:
         state = await _primary_from_files(files, session)
         streams = ()
@@ -146,7 +146,7 @@ async def plan_join(
     members = frozenset((leader.name, *leader.peers)) if leader is not None else frozenset[str]()
     nodes = plan_nodes(files, members=members, former=frozenset(replaced))
     cluster = await _observe_members(session, nodes, access, reads_meta_log=bool(replaced))
-    streams = with_refills(streams, refilled(cluster))
+    streams = with_refills(streams, refillable_mirrors(cluster))
 
     store_bytes = 0
     new_nodes_get_store = False
@@ -162,11 +162,11 @@ async def plan_join(
         if new_nodes_get_store:
             require_quorum_nodes(nodes[0].name, cluster, len(nodes) - 1, replaced, torn)
             # the new nodes take the names of the lost ones, so a new route password keeps the lost machines out
-            nodes = fenced(plan_nodes(files, inherited=replaced), mark)
+            nodes = with_new_route_password(plan_nodes(files, inherited=replaced), mark)
         elif replaced:
             raise UsageError(f"--replace: {nodes[0].name} is not in a cluster")
         else:
-            await _must_be_adoptable(nodes[0], state, streams)
+            await _require_adoptable(nodes[0], state, streams)
         # the primary always gets a backup of its store
         nodes_with_copy = nodes if new_nodes_get_store else nodes[:1]
         store_bytes = await require_room(nodes_with_copy, streams, state.version)
@@ -218,13 +218,13 @@ async def _observe_members(
     return await session.observe()
 
 
-async def _stored_members(files: Sequence[NodeFiles]) -> frozenset[str]:
+async def _stored_members(files: Sequence[NodeConfiguration]) -> frozenset[str]:
     """Return the servers that are in the primary's cluster by their files, and have streams. They keep their stores."""
     configured = [node for node in files if files[0].hosts_in_routes and node.is_in_cluster_of(files[0])]
     return frozenset([node.server_name for node in configured if node.server_name and await stored_streams(node)])
 
 
-async def _primary_from_files(files: Sequence[NodeFiles], session: ChangeSession) -> ServerState:
+async def _primary_from_files(files: Sequence[NodeConfiguration], session: ChangeSession) -> ServerState:
     """Return the state of the primary without the system account. Raises ``InputError`` if it is down."""
     _, greeting = await _endpoint(files[0], session.request)
     configured = [files[0], *(node for node in files[1:] if node.is_in_cluster_of(files[0]))]
@@ -233,7 +233,7 @@ async def _primary_from_files(files: Sequence[NodeFiles], session: ChangeSession
     return state_from_files(await session.at(request).observe(), greeting)
 
 
-async def _endpoint(files: NodeFiles, access: Request) -> tuple[Endpoint, Greeting]:
+async def _endpoint(files: NodeConfiguration, access: Request) -> tuple[LoginEndpoint, Greeting]:
     endpoint = await find_endpoint(files.client, access)
     if isinstance(endpoint, Missing):
         raise InputError(f"{files.shell.name} does not respond: {endpoint.why}. Start it first")
@@ -242,7 +242,7 @@ async def _endpoint(files: NodeFiles, access: Request) -> tuple[Endpoint, Greeti
 
 def _require_operator_seed(session: ChangeSession) -> None:
     try:
-        seed_holder(session.access, session.cluster)
+        node_with_operator_seed(session.access, session.cluster)
     except RepairRefused as error:
         raise UsageError(f"cannot read and compare all streams: {error}") from None
 
@@ -320,8 +320,8 @@ async def _system_memory(shell: NodeShell) -> int | None:
     return int(kibibytes) * 1024 if kibibytes.strip().isdigit() else None
 
 
-async def _primary(
-    files: NodeFiles, access: Request, login: Credentials, replaced: Sequence[str], torn: Collection[str]
+async def _query_primary(
+    files: NodeConfiguration, access: Request, login: Credentials, replaced: Sequence[str], torn: Collection[str]
 ) -> tuple[ServerState, ServerState | None, tuple[StreamRecord, ...]]:
     """Query and return the primary's state, the meta leader's state or ``None``, and the streams of the cluster.
 
@@ -348,7 +348,7 @@ async def _primary(
         raise InputError(f"{name}: {error}") from None
 
 
-async def _without_dead_peers(system: JetStream, leader: ServerState, replaced: Sequence[str]) -> ServerState:
+async def _without_dead_peers(system: JetStreamClient, leader: ServerState, replaced: Sequence[str]) -> ServerState:
     """Return the meta leader's state without those of the ``replaced`` peers that do not respond.
 
     After a peer is killed, the leader still reports it as current for some seconds.
@@ -367,7 +367,7 @@ def _has_quorum(leader: ServerState, torn: Collection[str]) -> bool:
     return len(voters) > leader.size // 2
 
 
-def _require_all_members(files: Sequence[NodeFiles], leader: ServerState, replaced: Sequence[str]) -> None:
+def _require_all_members(files: Sequence[NodeConfiguration], leader: ServerState, replaced: Sequence[str]) -> None:
     """Raise ``UsageError`` unless each server of the primary's cluster is specified and running, or is replaced."""
     running_members = {leader.name, *leader.peers}
     unlisted = running_members - {node.server_name for node in files}
@@ -395,7 +395,7 @@ def _require_all_assigned(cluster: Cluster) -> None:
         )
 
 
-async def _must_be_adoptable(primary: PlannedNode, state: ServerState, streams: Sequence[StreamRecord]) -> None:
+async def _require_adoptable(primary: PlannedNode, state: ServerState, streams: Sequence[StreamRecord]) -> None:
     """Raise ``InputError`` unless a new cluster can take over every stream of the primary.
 
     The primary restarts, so its version must not purge streams that have a ``first_seq``. And its server must serve
@@ -416,7 +416,7 @@ async def _must_be_adoptable(primary: PlannedNode, state: ServerState, streams: 
 
 async def _unused_stream_counts(
     nodes: Sequence[PlannedNode],
-    primary: NodeFiles,
+    primary: NodeConfiguration,
     cluster_streams: Collection[tuple[str, str]],
     replaced: Sequence[str],
     torn: Collection[str],

@@ -57,7 +57,7 @@ REVERSIBLE = frozenset(
 """Phases in which the join has given no stream to another node."""
 
 
-class Kept(Struct, frozen=True):
+class PathBackup(Struct, frozen=True):
     """The backup ``kept`` of a replaced ``path``. ``node`` is the node's index, with 0 for the primary.
 
     With ``is_new``, the path did not exist before. Only records of version 1 have ``is_sealed``, for the directory of a
@@ -101,7 +101,7 @@ class JoinRecord(Struct):
     """members that are down; they are removed, unless a new node has their name"""
     inherits: bool = False
     """the other nodes get the names of the members that are down, and a copy of the primary's storage"""
-    kept: list[Kept] = field(default_factory=list)
+    kept: list[PathBackup] = field(default_factory=list)
     """the backups of the replaced files and directories, in the order of the changes"""
     keys: dict[str, list[str]] = field(default_factory=dict)
     """temporary signing keys by account; only from releases that did not book them in the journal"""

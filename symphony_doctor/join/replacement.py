@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 
 from msgspec import Struct
 
-from symphony_doctor.derivation.node_files import NodeFiles, PlannedNode
+from symphony_doctor.derivation.node_files import NodeConfiguration, PlannedNode
 from symphony_doctor.errors import UsageError
 from symphony_doctor.jetstream.server_reports import ServerState
 from symphony_doctor.join.memory import NamedLoss
@@ -19,7 +19,7 @@ from symphony_doctor.model.server import Greeting
 from symphony_doctor.model.words import join_names
 from symphony_doctor.safety.lost_machines import name_of, stored_peers, voters
 from symphony_doctor.safety.node_store import held_streams
-from symphony_doctor.safety.only_copies import Content, OnlyCopy, lost_with
+from symphony_doctor.safety.only_copies import LostContent, OnlyCopy, lost_with
 from symphony_doctor.safety.prediction import PossibleLoss, Prediction
 
 
@@ -58,7 +58,7 @@ def state_from_files(cluster: Cluster, greeting: Greeting) -> ServerState:
 
 
 def require_lost(
-    cluster: Cluster, files: Sequence[NodeFiles], current: Collection[str], replaced: Sequence[str]
+    cluster: Cluster, files: Sequence[NodeConfiguration], current: Collection[str], replaced: Sequence[str]
 ) -> None:
     """Raise ``UsageError`` unless each ``replaced`` server is a peer of the meta group that is down.
 
@@ -71,7 +71,7 @@ def require_lost(
     _require_peers(cluster, down_names, current)
 
 
-def _require_not_running(files: Sequence[NodeFiles], running: Collection[str], replaced: Sequence[str]) -> None:
+def _require_not_running(files: Sequence[NodeConfiguration], running: Collection[str], replaced: Sequence[str]) -> None:
     """Raise ``UsageError`` if a ``replaced`` server is running, unless it is a new node that was started by hand.
 
     ``files`` are those of the nodes that the user has specified, the primary first. A new node can have taken the name
@@ -139,7 +139,7 @@ def _certainly_lost_streams(losses: Sequence[OnlyCopy | PossibleLoss]) -> tuple[
     return tuple(
         LostStream(loss.account, loss.stream)
         for loss in losses
-        if isinstance(loss, OnlyCopy) and loss.content is Content.STREAM and not loss.may_survive
+        if isinstance(loss, OnlyCopy) and loss.content is LostContent.STREAM and not loss.may_survive
     )
 
 

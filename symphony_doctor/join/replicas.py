@@ -10,7 +10,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from symphony_doctor.jetstream import scaling
-from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.jetstream.client import JetStreamClient
 from symphony_doctor.jetstream.concurrency import AT_ONCE, for_each
 from symphony_doctor.jetstream.ledger import Ledger, Servers, take_record
 from symphony_doctor.jetstream.server_reports import StreamRecord
@@ -18,9 +18,9 @@ from symphony_doctor.join.context import JoinContext, Tell, with_own_data
 from symphony_doctor.join.record import JoinRecord
 from symphony_doctor.model.action import RepairFailed, RepairRefused, RepairUncertain
 from symphony_doctor.model.policy import SYSTEM_BUCKETS, replicas_wanted
-from symphony_doctor.reports.stream_progress import Progress
-from symphony_doctor.safety.ledger import Difference, Kind, Record, StreamCopy
-from symphony_doctor.safety.preflight import Change, preflight
+from symphony_doctor.reports.stream_progress import StreamWorkProgress
+from symphony_doctor.safety.ledger import DifferenceKind, LedgerDifference, LedgerRecord, StreamCopy
+from symphony_doctor.safety.preflight import ReplicaChange, preflight
 from symphony_doctor.safety.room import Room
 
 _RECONNECT_SECONDS: Final = 90.0
@@ -42,14 +42,14 @@ def without_room(room: Room, streams: Iterable[StreamRecord], replicas: int) -> 
         use = room.streams[stream.key]
         wanted_replicas = max(replicas, use.replicas)
         if len(use.nodes) < wanted_replicas:
-            changes.append(Change(use, wanted_replicas))
+            changes.append(ReplicaChange(use, wanted_replicas))
     for verdict in preflight(room, changes):
         if not verdict.fits:
             reasons[verdict.change.stream.account, verdict.change.stream.name] = verdict.reason
     return reasons
 
 
-def recorded(record: JoinRecord, streams: Iterable[StreamRecord]) -> tuple[StreamCopy, ...]:
+def streams_that_must_survive(record: JoinRecord, streams: Iterable[StreamRecord]) -> tuple[StreamCopy, ...]:
     """Return the streams that must survive the join, in the form in which the ledger compares them.
 
     A memory stream must survive only if it was backed up, or if its cluster keeps running. A stream whose loss the user
@@ -71,28 +71,30 @@ def recorded(record: JoinRecord, streams: Iterable[StreamRecord]) -> tuple[Strea
     return tuple(expected)
 
 
-async def compare_with_earlier(ledger: Ledger, record: Record, replicas: Mapping[str, int]) -> list[Difference]:
+async def compare_with_earlier(
+    ledger: Ledger, record: LedgerRecord, replicas: Mapping[str, int]
+) -> list[LedgerDifference]:
     """Compare streams with a record from before their server restarted.
 
     If all differences are stalled streams, wait longer and compare again: they may still reconnect to their origins.
     """
     differences = await ledger.compare(record, replicas)
-    if differences and all(difference.kind is Kind.STALLED for difference in differences):
+    if differences and all(difference.kind is DifferenceKind.STALLED for difference in differences):
         return await replace(ledger, seconds=_RECONNECT_SECONDS).compare(record, replicas)
     return differences
 
 
-def ledger_of(client: JetStream, system: JetStream, servers: int, tell: Tell) -> Ledger:
+def ledger_of(client: JetStreamClient, system: JetStreamClient, servers: int, notify: Tell) -> Ledger:
     """Return the ledger of an account. It attributes deletions to clients, since the cluster knows all streams."""
     return Ledger(
         client,
         Servers(system, servers),
         allows_deletion=True,
-        tell=lambda text: tell(text[:1].upper() + text[1:]),
+        notify=lambda text: notify(text[:1].upper() + text[1:]),
     )
 
 
-async def present(client: JetStream, streams: Sequence[StreamRecord]) -> list[str]:
+async def existing_stream_names(client: JetStreamClient, streams: Sequence[StreamRecord]) -> list[str]:
     """Return the names of the streams that no client has deleted."""
     infos = await asyncio.gather(*(client.stream_unless_deleted(stream.name) for stream in streams))
     return [stream.name for stream, info in zip(streams, infos, strict=True) if info is not None]
@@ -108,7 +110,7 @@ class Replication:
         self.limited: dict[str, list[str]] = {}
         self.compared: set[tuple[str, str]] = set()
 
-    async def run(self, system: JetStream) -> list[str]:
+    async def run(self, system: JetStreamClient) -> list[str]:
         """Scale all streams, and return a sentence for each remaining difference.
 
         After a failure, restart the first new node whose replicas are late, and scale once more.
@@ -128,7 +130,7 @@ class Replication:
                 return await self._scale_all(system)
         return differences
 
-    async def _scale_all(self, system: JetStream) -> list[str]:
+    async def _scale_all(self, system: JetStreamClient) -> list[str]:
         """Give each stream its replicas where there is room, and return a sentence for each stream that lost something.
 
         Each stream is compared twice: with its state just before the scaling, and with that before the join. The
@@ -137,20 +139,20 @@ class Replication:
         context = self._context
         wanted_replicas = replicas_wanted(len(self._context.nodes))
         self.limited.clear()
-        context.tell(f"Scaling each stream to {wanted_replicas} replicas")
+        context.notify(f"Scaling each stream to {wanted_replicas} replicas")
         # the record is not enough, because clients create streams during the join
         served = await context.streams(system)
         before_join = {stream.key: stream for stream in context.record.streams}
         streams = with_own_data(served)
         room_refusals = without_room(await context.room(), streams, wanted_replicas)
-        progress = Progress(len(streams), tell=context.tell)
+        progress = StreamWorkProgress(len(streams), notify=context.notify)
         sentences: list[str] = []
 
-        async def scale_and_compare(client: JetStream, batch: Sequence[StreamRecord]) -> None:
+        async def scale_and_compare(client: JetStreamClient, batch: Sequence[StreamRecord]) -> None:
             """Scale some streams of one account, and add a sentence on each difference to ``sentences``."""
             account = batch[0].account
-            ledger = ledger_of(client, system, len(context.nodes), context.tell)
-            existing_names = await present(client, batch)
+            ledger = ledger_of(client, system, len(context.nodes), context.notify)
+            existing_names = await existing_stream_names(client, batch)
             before_scaling = await take_record(ledger.account, account, existing_names, servers=ledger.servers)
             replica_counts = {stream.name: stream.config["num_replicas"] for stream in before_scaling.streams}
 
@@ -175,7 +177,9 @@ class Replication:
             # the streams that the scaling has left intact must also match their state before the join
             intact_names = {stream.name for stream in comparable} - {difference.stream for difference in differences}
             earlier_streams = [before_join[account, name] for name in intact_names if (account, name) in before_join]
-            earlier_record = Record(account, recorded(context.record, earlier_streams), before_scaling.full)
+            earlier_record = LedgerRecord(
+                account, streams_that_must_survive(context.record, earlier_streams), before_scaling.full
+            )
             differences += await compare_with_earlier(ledger, earlier_record, replica_counts)
             self.compared.update((account, stream.name) for stream in comparable)
             sentences.extend(dict.fromkeys(f"account {account}: {difference.text}" for difference in differences))
@@ -187,7 +191,7 @@ class Replication:
         await context.in_accounts(
             system, streams, scale_and_compare, len(context.nodes), skipped=note_missing_credentials
         )
-        missing_streams = vanished(context.record, {stream.key for stream in served})
+        missing_streams = missing_stream_sentences(context.record, {stream.key for stream in served})
         return [*sentences, *missing_streams]
 
     async def _scale(self, ledger: Ledger, stream: str, replicas: dict[str, int], wanted: int) -> str:
@@ -209,7 +213,7 @@ class Replication:
         return ""
 
 
-def vanished(record: JoinRecord, now: Collection[tuple[str, str]]) -> list[str]:
+def missing_stream_sentences(record: JoinRecord, now: Collection[tuple[str, str]]) -> list[str]:
     """Return a sentence for each recorded file stream that no server has."""
     return [
         f"account {stream.account}: stream {stream.name} is missing, unless a client deleted it"

@@ -49,7 +49,7 @@ def digests(metafiles: Mapping[str, bytes]) -> dict[str, str]:
     return {path: hashlib.sha256(content).hexdigest()[:16] for path, content in metafiles.items()}
 
 
-def as_stopped(
+def streams_at_stop(
     reported: Iterable[StreamRecord], earlier: Mapping[str, str], metafiles: Mapping[str, bytes]
 ) -> tuple[StreamRecord, ...]:
     """Return the streams that a server had when it stopped: its last report, corrected by the files on its disk.
@@ -130,7 +130,9 @@ def _decode_metafile(path: str, content: bytes) -> tuple[str, dict[str, Any]]:
         raise ChangedMeanwhile(path.split("/")[2]) from None
 
 
-def assets(streams: Iterable[StreamRecord], carried: Collection[tuple[str, str]]) -> Iterator[StreamAssets]:
+def assets_for_first_state(
+    streams: Iterable[StreamRecord], carried: Collection[tuple[str, str]]
+) -> Iterator[StreamAssets]:
     """Yield each stream with its consumers, as the first state of the meta group assigns them.
 
     ``carried`` has the account and the name of the memory streams that are backed up. Each starts as a placeholder

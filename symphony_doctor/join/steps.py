@@ -15,27 +15,27 @@ from msgspec.structs import replace
 
 from symphony_doctor.derivation.node_files import PlannedNode
 from symphony_doctor.formats.nats.first_meta_state import first_meta_state
-from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.jetstream.client import JetStreamClient
 from symphony_doctor.jetstream.server_reports import StreamRecord
 from symphony_doctor.join.certificates import certificate_copies
 from symphony_doctor.join.context import JoinContext, JoinFailed
 from symphony_doctor.join.memory import outvoted_streams
 from symphony_doctor.join.new_routes import load_routes
-from symphony_doctor.join.record import Kept, Phase
+from symphony_doctor.join.record import PathBackup, Phase
 from symphony_doctor.join.replacement import key_node
 from symphony_doctor.join.replicas import Replication
 from symphony_doctor.join.state import (
     ChangedMeanwhile,
-    as_stopped,
-    assets,
+    assets_for_first_state,
     digests,
     read_metafiles,
+    streams_at_stop,
     write_state,
 )
 from symphony_doctor.join.stored_streams import require_all_recorded
 from symphony_doctor.legacy import joins as earlier_joins
 from symphony_doctor.operations import copy_marker, files
-from symphony_doctor.operations.copy_marker import Marker
+from symphony_doctor.operations.copy_marker import CopyMarker
 
 _MAX_STOP_ATTEMPTS: Final = 3
 """Attempts to stop an encrypted instance before a client changes a stream or a consumer."""
@@ -126,8 +126,8 @@ class Join:
         await earlier_joins.restore_primary(context)  # only for a join that an earlier release began
         await self._stop_primary()
         await self._save_storage()
-        context.tell(f"Registering {len(self.record.streams)} streams in the cluster")
-        streams = assets(self.record.streams, set(self.record.carried))
+        context.notify(f"Registering {len(self.record.streams)} streams in the cluster")
+        streams = assets_for_first_state(self.record.streams, set(self.record.carried))
         meta_state = first_meta_state(
             primary.network.cluster_name, [node.name for node in context.nodes], primary.name, streams
         )
@@ -136,7 +136,7 @@ class Join:
         # the primary comes last: once it has its cluster block, the nodes may start at any time
         for node_index, node in reversed(list(enumerate(context.nodes))):
             raft_folder = f"{node.after.store}/jetstream/{system_account}/_js_"
-            backup_path = f"{context.kept_storage(node.after)}-raft"
+            backup_path = f"{context.storage_backup_path(node.after)}-raft"
             if node is primary:
                 await context.note(node_index, raft_folder, backup_path)  # for an undo
             else:
@@ -150,7 +150,7 @@ class Join:
     async def _move_new_streams_aside(self, node: PlannedNode) -> None:
         """Move aside the streams that clients created on a node since an earlier attempt. The new state lacks them."""
         if await read_metafiles(node.shell, node.after.store, is_running=False):
-            backup_path = f"{await _unused_name(node, self.context.kept_storage(node.after))}/jetstream"
+            backup_path = f"{await _unused_name(node, self.context.storage_backup_path(node.after))}/jetstream"
             await self._move_aside(node, f"{node.after.store}/jetstream", backup_path)
 
     async def _stop_primary(self) -> None:
@@ -168,7 +168,7 @@ class Join:
             await context.stop((primary,))
             metafiles = await read_metafiles(primary.shell, primary.before.store, is_running=False)
             try:
-                record.streams = as_stopped(record.streams, record.digests or {}, metafiles)
+                record.streams = streams_at_stop(record.streams, record.digests or {}, metafiles)
             except ChangedMeanwhile as error:
                 if not attempts_left:
                     raise JoinFailed(
@@ -218,7 +218,7 @@ class Join:
             )
             # the report is usable only once the memory streams are backed up
             record.digests = None
-            await context.carry_out(system, primary.network.cluster_name, 1)
+            await context.back_up_memory_streams(system, primary.network.cluster_name, 1)
             record.digests = digests_before_report
             context.save()
 
@@ -228,9 +228,9 @@ class Join:
         primary = self.context.primary
         store = f"{primary.before.store}/jetstream"
         # the primary may have run since an earlier copy
-        saved = await _unused_name(primary, context.kept_storage(primary.before))
+        saved = await _unused_name(primary, context.storage_backup_path(primary.before))
         if await primary.shell.exists(store):
-            context.tell(f"Copying the storage of {primary.name} to {saved}")
+            context.notify(f"Copying the storage of {primary.name} to {saved}")
             await files.make_directories(primary.shell, saved)
             await files.copy(primary.shell, store, primary.shell, f"{saved}/jetstream")
             self.record.saved = saved
@@ -249,7 +249,7 @@ class Join:
             await self._verify_state(system)
         context.complete(Phase.ADOPTED)
 
-    async def _verify_state(self, system: JetStream) -> None:
+    async def _verify_state(self, system: JetStreamClient) -> None:
         """Raise ``JoinFailed`` unless the servers use the first state of the meta group that the join has written.
 
         One file stream from before the join is proof, if the cluster knows it with its original creation time. The
@@ -260,7 +260,7 @@ class Join:
         # for each stream that was looked up, whether the cluster knows it
         lookups: list[bool] = []
 
-        async def look_up(client: JetStream, streams: Iterable[StreamRecord]) -> None:
+        async def look_up(client: JetStreamClient, streams: Iterable[StreamRecord]) -> None:
             for stream in streams:
                 info = await client.find_stream(stream.name)
                 lookups.append(info is not None and stream.created in {"", info.created})
@@ -313,14 +313,14 @@ class Join:
                 losses = outvoted_streams(await context.streams(system, self.record.members))
                 context.require_confirmed(losses)
             # interest streams need protection while their replicas move to empty servers
-            async with context.holding_interest():
+            async with context.protecting_interest_streams():
                 for node in new_nodes:
                     await context.start((node,))
                     await context.members(system, {node.name})  # waits until the meta group has the node
                 await self._remove_lost_peers(system)
         context.complete(Phase.STARTED)
 
-    async def _remove_lost_peers(self, system: JetStream) -> None:
+    async def _remove_lost_peers(self, system: JetStreamClient) -> None:
         """Remove the replaced servers from the meta group, except those whose names a new node has taken."""
         for name in self.record.replaced:
             if all(node.name != name for node in self.context.nodes):
@@ -370,7 +370,7 @@ class Join:
         for node in self.context.others:
             path = f"{node.after.store}/jetstream"
             if not await node.shell.exists(path):  # only a complete copy gets this name
-                self.context.tell(f"Copying the storage of {self.context.primary.name} to {node.name}")
+                self.context.notify(f"Copying the storage of {self.context.primary.name} to {node.name}")
                 await files.copy_for_new_node(self.context.primary.shell, source, node.shell, path, without=omitted)
             await copy_marker.remove(node.shell, _marker_of(node))
 
@@ -395,12 +395,12 @@ class Join:
             backup_path = self.context.kept(file.path)
             await self.context.note(node_index, file.path, backup_path)
             await files.install(node.shell, file, backup_path)
-            self.context.tell(f"{node.name}: wrote {file.path}")
+            self.context.notify(f"{node.name}: wrote {file.path}")
         for path, content in node.changes():
             backup_path = self.context.kept(path)
             await self.context.note(node_index, path, backup_path)
             await files.write(node.shell, path, content, backup_path)
-            self.context.tell(f"{node.name}: wrote {path}")
+            self.context.notify(f"{node.name}: wrote {path}")
 
     async def _take_over_accounts(self, node_index: int, node: PlannedNode) -> None:
         """Give a new node the account JWTs of the primary, and an empty store.
@@ -411,7 +411,7 @@ class Join:
         backup_by_path = {path: self.context.kept(path) for path in (node.before.accounts, node.after.accounts)}
         # a store can be a separate disk
         backup_by_path |= {
-            f"{layout.store}/jetstream": f"{self.context.kept_storage(layout)}/jetstream"
+            f"{layout.store}/jetstream": f"{self.context.storage_backup_path(layout)}/jetstream"
             for layout in (node.before, node.after)
         }
         for path, backup_path in backup_by_path.items():
@@ -437,7 +437,7 @@ class Join:
         recorded_backup = self.context.kept(path)
         await self.context.note(node_index, path, recorded_backup)
         # a repeated step finds its own marker, which an undo must not restore
-        is_from_this_join = Kept(node_index, path, recorded_backup, is_new=True) in self.record.kept
+        is_from_this_join = PathBackup(node_index, path, recorded_backup, is_new=True) in self.record.kept
         backup_path = "" if is_from_this_join else recorded_backup
         await files.make_directories(node.shell, node.after.store)
         if gets_primary_store:
@@ -446,13 +446,13 @@ class Join:
             await copy_marker.remove(node.shell, marker, backup_path)
 
     async def _move_aside(self, node: PlannedNode, path: str, backup_path: str) -> None:
-        if result := await files.put_aside(node.shell, path, backup_path):
-            self.context.tell(f"{node.name}: {result}")
+        if result := await files.move_to_backup(node.shell, path, backup_path):
+            self.context.notify(f"{node.name}: {result}")
 
 
-def _marker_of(node: PlannedNode) -> Marker:
+def _marker_of(node: PlannedNode) -> CopyMarker:
     """Return the marker that prevents the start of a node until the copy of its store is complete."""
-    return Marker(node.name, node.after.store, replaced_store="", is_inherited=False)
+    return CopyMarker(node.name, node.after.store, replaced_store="", is_inherited=False)
 
 
 async def _read_jwts(node: PlannedNode) -> dict[str, bytes]:

@@ -13,31 +13,31 @@ from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.configuration import NatsConfig
 from symphony_doctor.model.effective import configured_system_account
 from symphony_doctor.model.evidence import Seen
-from symphony_doctor.safety.gate import Consent, Gate, Ground, Objection, objections
+from symphony_doctor.safety.gate import AcceptedRisks, Gate, GateRefusal, RefusalKind, refusals_of_stop
 
-_NO_RETURN: Final = frozenset({Ground.CONFIGURATION, Ground.CERTIFICATE})
+_NO_RETURN: Final = frozenset({RefusalKind.CONFIGURATION, RefusalKind.CERTIFICATE})
 
 
-def consent_of_join(*, returns: bool, keeps_quorum: bool) -> Consent:
+def accepted_risks_of_join(*, returns: bool, keeps_quorum: bool) -> AcceptedRisks:
     """Return the risks that a join accepts when it stops nodes: all, with two optional exceptions.
 
     With ``returns``, the nodes must be able to start again. With ``keeps_quorum``, the others must still have a quorum.
     """
-    unaccepted: set[Ground] = set()
+    unaccepted: set[RefusalKind] = set()
     if returns:
         unaccepted |= _NO_RETURN
     if keeps_quorum:
-        unaccepted.add(Ground.QUORUM)
-    return Consent(planned=frozenset(Ground) - unaccepted)
+        unaccepted.add(RefusalKind.QUORUM)
+    return AcceptedRisks(planned=frozenset(RefusalKind) - unaccepted)
 
 
-def cannot_return(cluster: Cluster, names: Iterable[str]) -> list[Objection]:
+def refusals_of_next_start(cluster: Cluster, names: Iterable[str]) -> list[GateRefusal]:
     """Return why nodes could not start, or could not open their routes, with the files that were read."""
-    refusals = objections(Gate(cluster).stopping(names))
+    refusals = refusals_of_stop(Gate(cluster).stopping(names))
     return [refusal for refusal in refusals if refusal.ground in _NO_RETURN]
 
 
-def stranded(cluster: Cluster, own: NatsConfig, joining: Iterable[NatsConfig]) -> list[str]:
+def servers_losing_quorum(cluster: Cluster, own: NatsConfig, joining: Iterable[NatsConfig]) -> list[str]:
     """Return the running servers of ``cluster`` that would lose their quorum when the ``joining`` nodes leave it.
 
     ``own`` is the configuration of a node in that cluster. The list is empty if the quorum stays, or is lost already.
@@ -54,5 +54,5 @@ def stranded(cluster: Cluster, own: NatsConfig, joining: Iterable[NatsConfig]) -
     gate = Gate(cluster)
     if not staying or not gate.has_quorum:
         return []
-    loses_quorum = any(refusal.ground is Ground.QUORUM for refusal in gate.objections(leaving))
+    loses_quorum = any(refusal.ground is RefusalKind.QUORUM for refusal in gate.gate_refusals(leaving))
     return staying if loses_quorum else []

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 from typing import Final
 
-from symphony_doctor.derivation.node_files import NodeFiles, PlannedNode
+from symphony_doctor.derivation.node_files import NodeConfiguration, PlannedNode
 from symphony_doctor.errors import InputError
 from symphony_doctor.jetstream.server_reports import StreamRecord
 from symphony_doctor.join.context import JoinFailed
@@ -24,7 +24,7 @@ _Key = tuple[str, str]
 """The account and the name of a stream."""
 
 
-async def stored_streams(node: NodeFiles) -> set[_Key]:
+async def stored_streams(node: NodeConfiguration) -> set[_Key]:
     """Return account and name of each stream directory in the store of a node."""
     script = (
         '[ -d "$1/jetstream" ] || exit 0; cd -- "$1/jetstream" || exit; '
@@ -109,7 +109,7 @@ async def _orphan_refusal(primary: PlannedNode, orphaned: Collection[_Key], serv
     ]
     folder = f"{primary.before.store}/jetstream"
     for account in sorted(accounts):
-        moves = await files.move_commands(primary.shell, f"{folder}/{account}", f"{folder}.{account}", is_aside=True)
+        moves = await files.move_commands(primary.shell, f"{folder}/{account}", f"{folder}.{account}", is_moved=True)
         lines.append("  " + " && ".join(shell_line("sudo", *move.printed) for move in moves))
     return "\n".join(lines)
 

@@ -7,10 +7,10 @@ from typing import TYPE_CHECKING, Final
 
 from symphony_doctor.formats.nats.addresses import DEFAULT_CLIENT_PORT
 from symphony_doctor.join.context import with_own_data
-from symphony_doctor.join.memory import NamedLoss, obstacle, volatile
+from symphony_doctor.join.memory import NamedLoss, memory_backup_refusal, streams_only_in_memory
 from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.policy import replicas_wanted
-from symphony_doctor.model.sizes import size_words
+from symphony_doctor.model.sizes import format_size
 from symphony_doctor.model.words import first_few, join_names, wrap
 
 if TYPE_CHECKING:
@@ -116,7 +116,7 @@ def _data_lines(plan: JoinPlan) -> Iterator[str]:
     for stream in streams:
         consumer_count += sum(consumer.is_durable for consumer in stream.consumers)
     account_count = len({stream.account for stream in streams})
-    size = f" ({size_words(plan.size)})" if plan.size else ""
+    size = f" ({format_size(plan.size)})" if plan.size else ""
     yield from wrapped(
         f"{primary} has {len(streams)} streams with {consumer_count} consumers in {account_count} accounts{size}."
     )
@@ -140,7 +140,7 @@ def _replacement_lines(plan: JoinPlan, replacement: Replacement) -> Iterator[str
             f"{start} {key_node} with a new signing key for the system account. The key stays until `fix undo`"
         )
     if plan.inherits:
-        details.append(f"Each copy has {size_words(plan.size)}")
+        details.append(f"Each copy has {format_size(plan.size)}")
         details.append("Give the routes a new password, which keeps the old machines out")
     elif replacement.removed:
         details.append(f"Remove {join_names(replacement.removed)} from the meta group")
@@ -201,7 +201,9 @@ def _memory_lines(plan: JoinPlan) -> Iterator[str]:
     state = plan.state
     cluster = plan.nodes[0].network.cluster_name
     names = [
-        stream.name for stream in volatile(plan.streams) if state is not None and not obstacle(stream, state, cluster)
+        stream.name
+        for stream in streams_only_in_memory(plan.streams)
+        if state is not None and not memory_backup_refusal(stream, state, cluster)
     ]
     if names:
         yield from wrapped(

@@ -8,14 +8,14 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 
 from symphony_doctor.changes.kept_streams import last_message
-from symphony_doctor.derivation.node_files import NodeFiles
+from symphony_doctor.derivation.node_files import NodeConfiguration
 from symphony_doctor.errors import InputError
 from symphony_doctor.join.stored_streams import stored_streams
 from symphony_doctor.operations.restore_points import list_streams
 from symphony_doctor.safety.node_store import StreamKey
 
 
-async def torn_among(nodes: Iterable[NodeFiles], replaced: Collection[str]) -> set[str]:
+async def torn_among(nodes: Iterable[NodeConfiguration], replaced: Collection[str]) -> set[str]:
     """Return the names of the ``replaced`` servers that are among these nodes, with streams but without Raft state."""
     torn = set()
     for node in nodes:
@@ -25,13 +25,13 @@ async def torn_among(nodes: Iterable[NodeFiles], replaced: Collection[str]) -> s
     return torn
 
 
-async def has_meta_group(node: NodeFiles) -> bool:
+async def has_meta_group(node: NodeConfiguration) -> bool:
     """Tell whether the store of a node has the directories of a meta group."""
     script = 'for d in "$1"/jetstream/*/_js_/_meta_; do [ ! -e "$d/msgs" ] || [ ! -e "$d/snapshots" ] || echo yes; done'
     return bool(await node.shell.run(script, node.store, what=f"list {node.store}"))
 
 
-async def require_nothing_newer(node: NodeFiles, primary: NodeFiles) -> None:
+async def require_nothing_newer(node: NodeConfiguration, primary: NodeConfiguration) -> None:
     """Raise ``InputError`` unless the primary has each stream of a node, at least up to the same message."""
     # the primary is read last, so that writes in between do not make it seem behind
     node_ends = await _last_sequences(node)
@@ -45,7 +45,7 @@ async def require_nothing_newer(node: NodeFiles, primary: NodeFiles) -> None:
             )
 
 
-async def _last_sequences(node: NodeFiles) -> dict[StreamKey, int | None]:
+async def _last_sequences(node: NodeConfiguration) -> dict[StreamKey, int | None]:
     """Return the last sequence of each stream on the disk of a node; ``None`` for one that cannot be read."""
     sequences = {}
     for key, files in (await list_streams(node.shell, f"{node.store}/jetstream", is_in_use=True)).items():
@@ -54,5 +54,5 @@ async def _last_sequences(node: NodeFiles) -> dict[StreamKey, int | None]:
     return sequences
 
 
-def _folder(node: NodeFiles, key: StreamKey) -> str:
+def _folder(node: NodeConfiguration, key: StreamKey) -> str:
     return f"{node.store}/jetstream/{key.account}/streams/{key.name}"

@@ -8,23 +8,36 @@ from typing import Final
 
 from symphony_doctor.derivation.node_files import PlannedNode
 from symphony_doctor.jetstream import scaling
-from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.jetstream.client import JetStreamClient
 from symphony_doctor.jetstream.concurrency import AT_ONCE, for_each
 from symphony_doctor.jetstream.leadership import move_leader
-from symphony_doctor.jetstream.ledger import Ledger, read_full, take_record
+from symphony_doctor.jetstream.ledger import Ledger, read_reached_limits, take_record
 from symphony_doctor.jetstream.server_reports import StreamRecord, read_state, read_streams
 from symphony_doctor.join.context import JoinContext, JoinFailed, with_own_data
-from symphony_doctor.join.memory import NamedLoss, create_again, create_consumers, restart_losses, volatile
+from symphony_doctor.join.memory import (
+    NamedLoss,
+    create_again,
+    create_consumers,
+    restart_losses,
+    streams_only_in_memory,
+)
 from symphony_doctor.join.record import REVERSIBLE, Phase
-from symphony_doctor.join.replicas import compare_with_earlier, ledger_of, present, recorded, vanished, without_room
+from symphony_doctor.join.replicas import (
+    compare_with_earlier,
+    existing_stream_names,
+    ledger_of,
+    missing_stream_sentences,
+    streams_that_must_survive,
+    without_room,
+)
 from symphony_doctor.join.state import read_metafiles, restore_missing
-from symphony_doctor.join.stops import consent_of_join
+from symphony_doctor.join.stops import accepted_risks_of_join
 from symphony_doctor.model.action import RepairFailed
 from symphony_doctor.model.command import with_doctor_commands
-from symphony_doctor.model.scaling_mark import mark_of
+from symphony_doctor.model.scaling_mark import scaling_note_of
 from symphony_doctor.model.words import plural
 from symphony_doctor.polling import poll
-from symphony_doctor.safety.ledger import Record
+from symphony_doctor.safety.ledger import LedgerRecord
 
 REMOVAL: Final = "To remove a node, run `symphony-doctor remove-node NODE`"
 
@@ -33,7 +46,7 @@ _MAX_ROUNDS: Final = 3
 
 _POLL_SECONDS: Final = 0.5
 _MOVE_SECONDS: Final = 60.0
-_RISKS_OF_REMOVAL: Final = consent_of_join(returns=False, keeps_quorum=True)
+_RISKS_OF_REMOVAL: Final = accepted_risks_of_join(returns=False, keeps_quorum=True)
 
 
 async def losses_of_undo(context: JoinContext) -> list[NamedLoss]:
@@ -55,7 +68,7 @@ async def losses_of_undo(context: JoinContext) -> list[NamedLoss]:
     return losses
 
 
-async def _served_streams(context: JoinContext, system: JetStream) -> tuple[StreamRecord, ...]:
+async def _served_streams(context: JoinContext, system: JetStreamClient) -> tuple[StreamRecord, ...]:
     """Return the streams of the nodes that respond."""
     names = [context.server_name, *(node.name for node in context.others)]
     states = await asyncio.gather(*(read_state(system, name) for name in names))
@@ -89,7 +102,7 @@ async def _cluster_has_data_in_memory(context: JoinContext) -> bool:
         if not state.leader:
             return False
         streams = await _served_streams(context, system)
-        return any(stream.last for stream in volatile(streams))
+        return any(stream.last for stream in streams_only_in_memory(streams))
 
 
 async def _directories_on_other_nodes(context: JoinContext) -> set[str]:
@@ -100,7 +113,7 @@ async def _directories_on_other_nodes(context: JoinContext) -> set[str]:
     return directories
 
 
-async def withdraw(context: JoinContext) -> None:
+async def withdraw_to_primary(context: JoinContext) -> None:
     """Move all streams to the primary, so that it can run standalone with the current data, and stop the other nodes.
 
     The memory streams are backed up for the primary's restart. If a client creates a stream on another node before that
@@ -113,7 +126,7 @@ async def withdraw(context: JoinContext) -> None:
             # an earlier attempt may have frozen the memory streams
             await context.bring_back(system, node_count)
             await _move_streams_to_primary(context, system)
-            await context.carry_out(system, "", node_count)  # backs up the memory streams
+            await context.back_up_memory_streams(system, "", node_count)  # backs up the memory streams
             await context.stop(context.others)
             # without a quorum, no stream is created any more
             served = await read_streams(system, context.primary.name)
@@ -134,7 +147,7 @@ def _stream_directories(directories: Iterable[str]) -> list[str]:
     return [path for path in directories if "/obs/" not in path]
 
 
-async def _move_streams_to_primary(context: JoinContext, system: JetStream) -> None:
+async def _move_streams_to_primary(context: JoinContext, system: JetStreamClient) -> None:
     """Leave each stream with data with one replica, on the primary, and write the streams to the join record.
 
     Raises ``JoinFailed`` before any change if an account has no credentials, or if a stream that the primary lacks has
@@ -146,13 +159,13 @@ async def _move_streams_to_primary(context: JoinContext, system: JetStream) -> N
     await _require_credentials(context, system, all_streams)
     streams = with_own_data(all_streams)
     await _require_room_on_primary(context, streams)
-    context.tell(f"Moving {len(streams)} streams to {primary} alone")
+    context.notify(f"Moving {len(streams)} streams to {primary} alone")
     scaling_slots = asyncio.Semaphore(AT_ONCE)
 
-    async def move_batch(client: JetStream, batch: Sequence[StreamRecord]) -> None:
+    async def move_batch(client: JetStreamClient, batch: Sequence[StreamRecord]) -> None:
         """Make the primary lead some streams of one account, and then drop their other replicas."""
-        ledger = ledger_of(client, system, node_count, context.tell)
-        existing_names = await present(client, batch)
+        ledger = ledger_of(client, system, node_count, context.notify)
+        existing_names = await existing_stream_names(client, batch)
 
         async def lead_from_primary(stream: StreamRecord) -> None:
             """Ensure that the primary has a replica of a stream, and make it the leader."""
@@ -160,7 +173,7 @@ async def _move_streams_to_primary(context: JoinContext, system: JetStream) -> N
                 if primary not in stream.copies:
                     # with a replica on each node, the primary has one too
                     await scaling.scale(ledger.account, stream.name, node_count)
-                elif unfinished_scaling := mark_of(stream.config):
+                elif unfinished_scaling := scaling_note_of(stream.config):
                     await scaling.scale(ledger.account, stream.name, unfinished_scaling.replicas)
                 await _reset_consumer_replicas(client, stream)
                 if not await move_leader(client, stream.name, to=primary):
@@ -183,7 +196,7 @@ async def _move_streams_to_primary(context: JoinContext, system: JetStream) -> N
     context.record.carried = ()  # no backup of a memory stream is current any more
 
 
-async def _require_credentials(context: JoinContext, system: JetStream, streams: Sequence[StreamRecord]) -> None:
+async def _require_credentials(context: JoinContext, system: JetStreamClient, streams: Sequence[StreamRecord]) -> None:
     """Raise ``JoinFailed`` for the first account of these streams that the doctor cannot log in to."""
     blocked_accounts = await context.blocked_accounts(system, streams)
     for account, why in blocked_accounts.items():
@@ -203,7 +216,7 @@ async def _require_room_on_primary(context: JoinContext, streams: Iterable[Strea
 
 
 async def _wait_until_moved(
-    context: JoinContext, system: JetStream, keys: Collection[tuple[str, str]]
+    context: JoinContext, system: JetStreamClient, keys: Collection[tuple[str, str]]
 ) -> tuple[StreamRecord, ...]:
     """Wait until only the primary has these streams and their consumers, and return all streams."""
     primary = context.primary.name
@@ -224,19 +237,19 @@ def _replica_nodes(stream: StreamRecord) -> set[str]:
     return servers
 
 
-async def _reset_consumer_replicas(client: JetStream, stream: StreamRecord) -> None:
+async def _reset_consumer_replicas(client: JetStreamClient, stream: StreamRecord) -> None:
     """Reset explicit replica counts of a stream's consumers, because a standalone server does not load those."""
     for consumer in stream.consumers:
         if consumer.is_durable and consumer.config.get("num_replicas", 0) > 1:
             await client.create_consumer(stream.name, {**consumer.config, "num_replicas": 0})
 
 
-async def _require_no_differences(ledger: Ledger, record: Record, with_one_replica: Iterable[str]) -> None:
+async def _require_no_differences(ledger: Ledger, record: LedgerRecord, with_one_replica: Iterable[str]) -> None:
     for difference in await ledger.compare(record, dict.fromkeys(with_one_replica, 1)):
         raise RepairFailed(difference.text)
 
 
-async def release(context: JoinContext) -> None:
+async def remove_added_nodes(context: JoinContext) -> None:
     """Stop the new nodes of a cluster and remove them from its meta group. Fails if they already have streams."""
     new_nodes = [node for node in context.others if not node.is_member]
     async with context.system() as system:
@@ -250,7 +263,7 @@ async def release(context: JoinContext) -> None:
         await context.remove_keys(system, len(context.nodes) - len(new_nodes))
 
 
-async def _remove_empty_nodes(context: JoinContext, system: JetStream, nodes: Sequence[PlannedNode]) -> None:
+async def _remove_empty_nodes(context: JoinContext, system: JetStreamClient, nodes: Sequence[PlannedNode]) -> None:
     """Stop new nodes, and remove them from the meta group. Each may be a peer, even if it is down or still starting.
 
     Raises ``JoinFailed`` if any of them has a stream already. The nodes keep running then, or are started again.
@@ -292,10 +305,10 @@ async def stop_clustered_primary(context: JoinContext) -> None:
     if record.saved and record.phase is not Phase.WITHDRAWN:
         restored = await restore_missing(primary.shell, record.saved, primary.before.store)
         if streams := _stream_directories(restored):
-            context.tell(f"Restored {len(streams)} streams from {record.saved}")
+            context.notify(f"Restored {len(streams)} streams from {record.saved}")
 
 
-async def leave(context: JoinContext) -> None:
+async def finish_undo_on_primary(context: JoinContext) -> None:
     """Complete an undo on the restarted primary, and add any losses to the join record.
 
     Restore the data in memory, compare all streams with the record, and remove the temporary signing keys. The backups
@@ -310,27 +323,29 @@ async def leave(context: JoinContext) -> None:
             await context.bring_back(system, 1)
         served_keys = {stream.key for stream in await read_streams(system, context.server_name)}
 
-        async def recreate_and_compare(client: JetStream, batch: Sequence[StreamRecord]) -> None:
+        async def recreate_and_compare(client: JetStreamClient, batch: Sequence[StreamRecord]) -> None:
             """Recreate the memory streams and consumers of one account that the restart has lost, and compare."""
             account = batch[0].account
             await _recreate_lost_in_restart(client, batch, served_keys)
             surviving = [stream for stream in batch if stream.key in served_keys]
-            ledger = ledger_of(client, system, 1, context.tell)
-            before = Record(account, recorded(record, surviving), await read_full(ledger.account, None))
+            ledger = ledger_of(client, system, 1, context.notify)
+            before = LedgerRecord(
+                account, streams_that_must_survive(record, surviving), await read_reached_limits(ledger.account, None)
+            )
             differences = await compare_with_earlier(ledger, before, {stream.name: 1 for stream in surviving})
             record.lost += [f"account {account}: {difference.text}" for difference in differences]
 
         if is_standalone:
             # accounts without credentials are skipped
             await context.in_accounts(system, record.streams, recreate_and_compare, 1, skipped=lambda _: None)
-        record.lost += vanished(record, served_keys)
+        record.lost += missing_stream_sentences(record, served_keys)
         await context.remove_keys(system, 1)
     if not record.lost:
         context.file.remove_backups(record)
 
 
 async def _recreate_lost_in_restart(
-    client: JetStream, streams: Iterable[StreamRecord], served_keys: Collection[tuple[str, str]]
+    client: JetStreamClient, streams: Iterable[StreamRecord], served_keys: Collection[tuple[str, str]]
 ) -> None:
     """Create again what a restart loses: the memory streams, and the consumers of file streams that were in memory.
 

@@ -12,7 +12,7 @@ from typing import Any, Self
 import nats.errors
 
 from symphony_doctor.lab import preparation, sample_data, startup
-from symphony_doctor.lab.attempts import tell_attempt
+from symphony_doctor.lab.attempts import log_failed_attempt
 from symphony_doctor.lab.errors import LabError, PortClashError
 from symphony_doctor.lab.faults import FAULTS
 from symphony_doctor.lab.faults.common import MadeFault
@@ -69,7 +69,7 @@ class Lab(LabServers):
                 max_attempts = 5 if isinstance(error, PortClashError) else 3
                 if attempt >= max_attempts:
                     raise
-                tell_attempt(attempt, error)
+                log_failed_attempt(attempt, error)
                 preparation.empty(root)
             except BaseException:
                 await lab.stop()
@@ -128,4 +128,4 @@ class Lab(LabServers):
         self.save()
         self.state.helpers += startup.start_uis(self.root, self.state)
         self.save()
-        await asyncio.gather(*(startup.greets(self.root, self.state, node) for node in configured_nodes))
+        await asyncio.gather(*(startup.wait_until_responding(self.root, self.state, node) for node in configured_nodes))

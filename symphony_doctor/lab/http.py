@@ -16,8 +16,8 @@ from asyncio import StreamReader, StreamWriter
 from collections.abc import Iterable
 from pathlib import Path
 
-from symphony_doctor.lab.processes import Process
-from symphony_doctor.lab.state import STATE_FILE, NodeState, load_state
+from symphony_doctor.lab.processes import LabProcess
+from symphony_doctor.lab.state import STATE_FILE, LabNodeState, load_state
 from symphony_doctor.polling import poll
 
 PING = "/api/v1/ping"
@@ -29,7 +29,7 @@ _GREETING_WITHIN = 1.0
 _REASONS = {200: "OK", 404: "Not Found", 405: "Method Not Allowed", 503: "Service Unavailable"}
 
 
-async def answer(node: NodeState, method: str, path: str) -> tuple[int, dict[str, object]]:
+async def answer(node: LabNodeState, method: str, path: str) -> tuple[int, dict[str, object]]:
     """Return the HTTP status and the JSON body with which a Symphony instance would respond to a request."""
     path, _, _query = path.partition("?")
     if method not in {"GET", "HEAD"}:
@@ -45,25 +45,25 @@ async def answer(node: NodeState, method: str, path: str) -> tuple[int, dict[str
     return 404, {"error": "not found"}
 
 
-def _symphony_info(node: NodeState) -> dict[str, object]:
+def _symphony_info(node: LabNodeState) -> dict[str, object]:
     """Return the product name, the version and the NATS address that a node announces."""
     nats_url = node.advertised or f"nats://{node.address.host}:{node.address.client_port}"
     return {"name": "Cirata Symphony", "version": node.version or _VERSION, "nats": nats_url}
 
 
-async def _is_server_up(node: NodeState) -> bool:
+async def _is_server_up(node: LabNodeState) -> bool:
     """Tell whether a node has finished its setup, and its NATS server greets clients."""
     return not node.in_setup and await sends_greeting(node.address.host, node.address.client_port)
 
 
-async def _readiness(node: NodeState) -> tuple[int, dict[str, object]]:
+async def _readiness(node: LabNodeState) -> tuple[int, dict[str, object]]:
     """Return the response to a readiness probe. A node is ready if its server is up and no fault has degraded it."""
     if await _is_server_up(node) and not node.degraded:
         return 200, {"status": "ready"}
     return 503, {"status": "not ready"}
 
 
-async def _health(node: NodeState) -> tuple[int, dict[str, object]]:
+async def _health(node: LabNodeState) -> tuple[int, dict[str, object]]:
     """Return the response to a health request. A node is healthy if its server is up and no fault has degraded it."""
     is_server_up = await _is_server_up(node)
     is_healthy = is_server_up and not node.degraded
@@ -91,17 +91,17 @@ async def sends_greeting(host: str, port: int) -> bool:
         return False
 
 
-class Endpoint:
+class UiEndpoint:
     """The UI port of one node, open as long as the node lives."""
 
-    def __init__(self, node: NodeState) -> None:
+    def __init__(self, node: LabNodeState) -> None:
         """Start closed."""
         self.node = node
         self.is_taken = False
         """whether another program still has the port"""
         self._server: asyncio.Server | None = None
 
-    async def follow(self, node: NodeState) -> None:
+    async def follow(self, node: LabNodeState) -> None:
         """Open the port if the node runs or shows the setup wizard, and close it otherwise."""
         self.node = node
         should_listen = node.in_setup or (node.process is not None and node.process.alive)
@@ -133,16 +133,16 @@ class Endpoint:
         writer.close()
 
 
-class Processes:
+class WatchedServers:
     """The server processes of nodes, watched for their exit."""
 
     def __init__(self) -> None:
         """Start with none."""
         self._handles: list[int] = []
-        self._without_handle: list[Process] = []
+        self._without_handle: list[LabProcess] = []
         self._ended = select.poll()
 
-    def follow(self, nodes: Iterable[NodeState]) -> None:
+    def follow(self, nodes: Iterable[LabNodeState]) -> None:
         """Watch the running servers of these nodes in place of the earlier ones, by a pidfd where there is one."""
         for handle in self._handles:
             os.close(handle)
@@ -169,10 +169,10 @@ async def serve(root: Path, *names: str) -> None:
 
     They are updated when the state file changes, when a process has ended, and while an endpoint waits for its port.
     """
-    endpoints: dict[str, Endpoint] = {}
-    processes = Processes()
+    endpoints: dict[str, UiEndpoint] = {}
+    processes = WatchedServers()
     loaded_version = None
-    nodes: list[NodeState] = []
+    nodes: list[LabNodeState] = []
     async for _ in poll(every=_POLL_SECONDS):
         file_version = _version_of(root / STATE_FILE)
         if file_version is None:
@@ -199,15 +199,15 @@ def _version_of(path: Path) -> tuple[int, int, int] | None:
     return status.st_mtime_ns, status.st_ino, status.st_size
 
 
-def _load_nodes(root: Path, names: tuple[str, ...]) -> list[NodeState]:
+def _load_nodes(root: Path, names: tuple[str, ...]) -> list[LabNodeState]:
     """Read the state of the named nodes of a lab, or of all nodes if there are no names."""
     return [node for node in load_state(root).nodes if not names or node.address.name in names]
 
 
-async def _update_endpoints(endpoints: dict[str, Endpoint], nodes: Iterable[NodeState]) -> None:
+async def _update_endpoints(endpoints: dict[str, UiEndpoint], nodes: Iterable[LabNodeState]) -> None:
     """Make the endpoint of each node match its state. Add an endpoint for a node that has none."""
     for node in nodes:
-        endpoint = endpoints.setdefault(node.address.name, Endpoint(node))
+        endpoint = endpoints.setdefault(node.address.name, UiEndpoint(node))
         await endpoint.follow(node)
 
 

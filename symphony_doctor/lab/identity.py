@@ -9,7 +9,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from symphony_doctor.formats.nats import jwt_make
-from symphony_doctor.formats.nats.nkey import Kind, create_seed, public_of_seed
+from symphony_doctor.formats.nats.nkey import NkeyKind, create_seed, public_of_seed
 
 MIRROR_API = "JS.symphony.API"
 MIRROR_DELIVERY = "symphony.deliver"
@@ -31,7 +31,7 @@ class AccountKeys(Struct, frozen=True):
         return public_of_seed(self.seed)
 
 
-class Identity(Struct, frozen=True):
+class LabIdentity(Struct, frozen=True):
     """What one run of the setup wizard makes."""
 
     operator_seed: str
@@ -43,21 +43,21 @@ class Identity(Struct, frozen=True):
     storage_salt: str
 
 
-def create_identity() -> Identity:
+def create_identity() -> LabIdentity:
     """Create an operator, a system account and a Symphony account with new keys, as the setup wizard does."""
-    unsigned = Identity(
-        operator_seed=create_seed(Kind.OPERATOR),
-        operator_signing_seed=create_seed(Kind.OPERATOR),
+    unsigned = LabIdentity(
+        operator_seed=create_seed(NkeyKind.OPERATOR),
+        operator_signing_seed=create_seed(NkeyKind.OPERATOR),
         operator_jwt="",
-        system=AccountKeys(_SYSTEM, create_seed(Kind.ACCOUNT), ""),
-        symphony=AccountKeys(_SYMPHONY, create_seed(Kind.ACCOUNT), ""),
-        symphony_signing_seed=create_seed(Kind.ACCOUNT),
+        system=AccountKeys(_SYSTEM, create_seed(NkeyKind.ACCOUNT), ""),
+        symphony=AccountKeys(_SYMPHONY, create_seed(NkeyKind.ACCOUNT), ""),
+        symphony_signing_seed=create_seed(NkeyKind.ACCOUNT),
         storage_salt=secrets.token_hex(16),
     )
     return sign_all(unsigned)
 
 
-def sign_all(identity: Identity) -> Identity:
+def sign_all(identity: LabIdentity) -> LabIdentity:
     """Return an identity with new JWTs for its seeds."""
     return replace(
         identity,
@@ -67,7 +67,7 @@ def sign_all(identity: Identity) -> Identity:
     )
 
 
-def sign_operator(identity: Identity) -> str:
+def sign_operator(identity: LabIdentity) -> str:
     """Sign the JWT of the operator."""
     claims = jwt_make.operator_claims(
         public_of_seed(identity.operator_seed),
@@ -78,13 +78,13 @@ def sign_operator(identity: Identity) -> str:
     return jwt_make.encode(claims, identity.operator_seed, issued_at=int(time.time()))
 
 
-def sign_system(identity: Identity) -> str:
+def sign_system(identity: LabIdentity) -> str:
     """Sign the JWT of the system account."""
     claims = jwt_make.account_claims(identity.system.key, identity.system.name)
     return jwt_make.encode(claims, identity.operator_seed, issued_at=int(time.time()))
 
 
-def sign_symphony(identity: Identity, *, issued_at: int | None = None) -> str:
+def sign_symphony(identity: LabIdentity, *, issued_at: int | None = None) -> str:
     """Sign the JWT of the Symphony account."""
     claims = jwt_make.account_claims(
         identity.symphony.key,
@@ -102,14 +102,14 @@ def user_name(index: int) -> str:
     return _USERS[index] if index < len(_USERS) else f"user{index + 1}"
 
 
-def create_user_account(identity: Identity, name: str, *, jetstream: bool = True) -> AccountKeys:
+def create_user_account(identity: LabIdentity, name: str, *, jetstream: bool = True) -> AccountKeys:
     """Make an account as Symphony does for a user: its own JetStream, the Symphony buckets imported."""
-    seed = create_seed(Kind.ACCOUNT)
+    seed = create_seed(NkeyKind.ACCOUNT)
     return AccountKeys(name, seed, sign_user_account(identity, seed, name, jetstream=jetstream))
 
 
 def sign_user_account(
-    identity: Identity,
+    identity: LabIdentity,
     seed: str,
     name: str,
     *,
@@ -133,7 +133,7 @@ def sign_user_account(
 
 def credentials(account: AccountKeys, user: str) -> str:
     """Create a user of an account, and return the text of its credentials file."""
-    seed = create_seed(Kind.USER)
+    seed = create_seed(NkeyKind.USER)
     claims = jwt_make.user_claims(public_of_seed(seed), user)
     return jwt_make.credentials_file(jwt_make.encode(claims, account.seed, issued_at=int(time.time())), seed)
 

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
     from pathlib import Path
 
-    from symphony_doctor.lab.identity import Identity
+    from symphony_doctor.lab.identity import LabIdentity
 
 CLUSTER_NAME = "symphony-cluster"
 SYMPHONY_CONFIG = "symphony.config"
@@ -48,7 +48,7 @@ class NodeAddress(Struct, frozen=True):
 
 
 def write_node(
-    directory: Path, node: NodeAddress, cluster: tuple[NodeAddress, ...], identity: Identity, *, tls: bool = False
+    directory: Path, node: NodeAddress, cluster: tuple[NodeAddress, ...], identity: LabIdentity, *, tls: bool = False
 ) -> None:
     """Write what an instance has before its first start."""
     for folder in (directory, directory / ACCOUNTS, directory / STORAGE):
@@ -88,7 +88,9 @@ def _no_token(_: str) -> Flaw:
     return Flaw("", "")
 
 
-def nats_config(node: NodeAddress, cluster: tuple[NodeAddress, ...], identity: Identity, *, tls: bool = False) -> str:
+def nats_config(
+    node: NodeAddress, cluster: tuple[NodeAddress, ...], identity: LabIdentity, *, tls: bool = False
+) -> str:
     """Return the text of a node's nats.config, in the style of the product's High Availability page."""
     routing = _cluster_block(node, cluster, tls=tls) if len(cluster) > 1 else ""
     client_tls = tls_block() if tls else ""
@@ -128,7 +130,7 @@ resolver_preload: {{
 """
 
 
-def symphony_config(identity: Identity, ui_port: int) -> str:
+def symphony_config(identity: LabIdentity, ui_port: int) -> str:
     """Return the text of a symphony.config.
 
     Its keys have the names from the product's documentation. Those of the identity are not public, and are invented.

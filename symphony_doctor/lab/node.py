@@ -8,7 +8,7 @@ from typing import Self
 from msgspec.structs import asdict
 
 from symphony_doctor.lab.layout import NodeAddress
-from symphony_doctor.lab.state import NodeState
+from symphony_doctor.lab.state import LabNodeState
 
 
 class LabNode(NodeAddress, frozen=True, kw_only=True):
@@ -23,7 +23,7 @@ class LabNode(NodeAddress, frozen=True, kw_only=True):
         return f"nats://{self.host}:{self.client_port}"
 
     @classmethod
-    def of(cls, root: Path, state: NodeState) -> Self:
+    def of(cls, root: Path, state: LabNodeState) -> Self:
         """Look at a node of the lab in ``root``."""
         pid = state.process.pid if state.process is not None and state.process.alive else None
         return cls(**asdict(state.address), directory=root / state.address.name, pid=pid)

@@ -12,7 +12,7 @@ from symphony_doctor.lab.errors import LabError
 from symphony_doctor.lab.identity import create_identity, credentials
 from symphony_doctor.lab.layout import NodeAddress
 from symphony_doctor.lab.ports import Reservation
-from symphony_doctor.lab.state import CREDENTIALS, Keys, LabState, NodeState
+from symphony_doctor.lab.state import CREDENTIALS, LabKeys, LabNodeState, LabState
 
 _ROOM_FOR_JOIN = DEFAULT_ROUTE_PORT - DEFAULT_CLIENT_PORT + 100
 """`join` chooses route ports this far above the client port. Outside the lab's range, others can take them first."""
@@ -40,13 +40,13 @@ def empty(root: Path) -> None:
 
 def write(
     root: Path, count: int, addresses: Sequence[NodeAddress], binary: str, *, detached: bool, tls: bool
-) -> tuple[LabState, Keys]:
+) -> tuple[LabState, LabKeys]:
     """Create an identity, and write the credentials and each node's files. Return the state and the keys of the lab.
 
     The nodes are at the ``addresses``. Without any, ``count`` nodes get free ports on loopback.
     """
     identity = create_identity()
-    keys = Keys(identity, [])
+    keys = LabKeys(identity, [])
     (root / CREDENTIALS).mkdir(mode=0o700)
     (root / startup.RUN).mkdir(mode=0o700)
     keys.save(root)
@@ -61,7 +61,7 @@ def write(
             layout.write_node(root / address.name, address, cluster, identity, tls=tls)
             if tls:
                 certificates.write_certificate(root, address.name, certificates.names_of(address))
-    return LabState(binary, detached, [NodeState(address) for address in cluster], tls=tls), keys
+    return LabState(binary, detached, [LabNodeState(address) for address in cluster], tls=tls), keys
 
 
 def _reserve_ports(node_count: int, *, has_addresses: bool) -> Reservation:

@@ -28,7 +28,7 @@ _START_FIELD = 19
 _CHILDREN: dict[int, subprocess.Popen[bytes]] = {}
 
 
-class Process(Struct, frozen=True):
+class LabProcess(Struct, frozen=True):
     """A process, identified by its PID, its start time and its command, because the system reuses a PID."""
 
     pid: int
@@ -87,7 +87,7 @@ def start(
     output: Path,
     detached: bool,
     namespace: str | None = None,
-) -> Process:
+) -> LabProcess:
     """Start a process in its own session; unless detached it is killed when this thread ends.
 
     ``namespace`` is a network namespace as `ip netns` names it.
@@ -110,13 +110,13 @@ def start(
     return identify(child.pid, command)
 
 
-def identify(pid: int, command: Sequence[str]) -> Process:
+def identify(pid: int, command: Sequence[str]) -> LabProcess:
     """Return the process that has this number now."""
     fields = _stat(pid)
-    return Process(pid, int(fields[_START_FIELD]) if fields is not None else 0, tuple(command))
+    return LabProcess(pid, int(fields[_START_FIELD]) if fields is not None else 0, tuple(command))
 
 
-async def stop(processes: Sequence[Process], grace: float = 5.0) -> None:
+async def stop(processes: Sequence[LabProcess], grace: float = 5.0) -> None:
     """Send SIGTERM to all processes at once, and kill those that still run after ``grace`` seconds."""
     for process in processes:
         process.send(signal.SIGTERM)
@@ -129,7 +129,7 @@ async def stop(processes: Sequence[Process], grace: float = 5.0) -> None:
     kill(processes)
 
 
-def kill(processes: Sequence[Process]) -> None:
+def kill(processes: Sequence[LabProcess]) -> None:
     """End processes at once and wait until they are gone."""
     for process in processes:
         process.send(signal.SIGKILL)

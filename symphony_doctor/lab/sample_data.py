@@ -156,7 +156,7 @@ async def _stream_without_leader(system: Client, names: frozenset[str]) -> str |
 
 async def _start_complaint(lab: LabServers, system: Client) -> str | None:
     for state in lab.state.nodes:
-        startup.check(lab.root, state)
+        startup.raise_if_stopped(lab.root, state)
     return await _meta_complaint(system, len(lab.state.nodes))
 
 

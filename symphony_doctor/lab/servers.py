@@ -11,12 +11,12 @@ from symphony_doctor.lab import certificates, control, layout, processes, startu
 from symphony_doctor.lab.errors import LabError
 from symphony_doctor.lab.identity import create_user_account, credentials
 from symphony_doctor.lab.node import LabNode
-from symphony_doctor.lab.processes import Process
+from symphony_doctor.lab.processes import LabProcess
 from symphony_doctor.lab.state import (
     CREDENTIALS,
-    Keys,
+    LabKeys,
+    LabNodeState,
     LabState,
-    NodeState,
 )
 from symphony_doctor.model.policy import replicas_wanted
 
@@ -24,7 +24,7 @@ from symphony_doctor.model.policy import replicas_wanted
 class LabServers:
     """The part of a ``Lab`` that its sample data and its faults work with."""
 
-    def __init__(self, root: Path, state: LabState, keys: Keys) -> None:
+    def __init__(self, root: Path, state: LabState, keys: LabKeys) -> None:
         """Take over what exists; `Lab.create`, `open` and `running` are the ways to get a lab."""
         self.root = root
         self.state = state
@@ -58,7 +58,7 @@ class LabServers:
         """One node by its name."""
         return LabNode.of(self.root, self.node_state(name))
 
-    def node_state(self, name: str) -> NodeState:
+    def node_state(self, name: str) -> LabNodeState:
         """Give what lab.json knows of a node."""
         for state in self.state.nodes:
             if state.address.name == name:
@@ -107,7 +107,7 @@ class LabServers:
         """Return what the server of a node has logged."""
         return (self.root / name / layout.NATS_LOG).read_text(errors="replace")
 
-    def start_server(self, node: NodeState) -> Process:
+    def start_server(self, node: LabNodeState) -> LabProcess:
         """Start the process of a node. A lab whose nodes have a service manager replaces this."""
         return startup.start_server(self.root, self.state, node)
 
@@ -117,14 +117,14 @@ class LabServers:
         if state.process is None or not state.process.alive:
             state.process = self.start_server(state)
         self.save()
-        await startup.greets(self.root, self.state, state)
+        await startup.wait_until_responding(self.root, self.state, state)
 
     async def start_directory(self, name: str) -> None:
         """Start the node whose directory in the lab has this name, at the addresses that its own files name now."""
         address = layout.read_address(self.root / name, name)
         state = next((node for node in self.state.nodes if node.address.name == name), None)
         if state is None:
-            self.state.nodes.append(NodeState(address=address))
+            self.state.nodes.append(LabNodeState(address=address))
         else:
             state.address = address
         await self.start_node(name)

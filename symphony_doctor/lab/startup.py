@@ -8,8 +8,8 @@ from pathlib import Path
 
 from symphony_doctor.lab import control, http, layout, processes
 from symphony_doctor.lab.errors import LabError, PortClashError
-from symphony_doctor.lab.processes import Process
-from symphony_doctor.lab.state import LabState, NodeState
+from symphony_doctor.lab.processes import LabProcess
+from symphony_doctor.lab.state import LabNodeState, LabState
 from symphony_doctor.polling import poll
 
 RUN = "run"
@@ -18,7 +18,7 @@ _POLL = 0.02
 _MAX_OUTPUT_CHARACTERS = 2000
 
 
-def start_server(root: Path, lab: LabState, node: NodeState, directory: Path | None = None) -> Process:
+def start_server(root: Path, lab: LabState, node: LabNodeState, directory: Path | None = None) -> LabProcess:
     """Start a node's server in its directory, from which its relative paths count."""
     name = node.address.name
     directory = directory or root / name
@@ -31,7 +31,7 @@ def start_server(root: Path, lab: LabState, node: NodeState, directory: Path | N
     )
 
 
-def start_uis(root: Path, lab: LabState) -> list[Process]:
+def start_uis(root: Path, lab: LabState) -> list[LabProcess]:
     """Start the program that serves the UI ports: one process for all nodes, or one in each network namespace."""
     in_namespaces = [node.address for node in lab.nodes if node.address.namespace is not None]
     if not in_namespaces:
@@ -42,12 +42,12 @@ def start_uis(root: Path, lab: LabState) -> list[Process]:
     ]
 
 
-def uis(lab: LabState) -> list[Process]:
+def ui_processes(lab: LabState) -> list[LabProcess]:
     """Return the processes that were started to serve the UI ports."""
     return [helper for helper in lab.helpers if _program("http") in helper.command]
 
 
-def start_helper(root: Path, lab: LabState, module: str, *arguments: str, namespace: str | None = None) -> Process:
+def start_helper(root: Path, lab: LabState, module: str, *arguments: str, namespace: str | None = None) -> LabProcess:
     """Start one of the lab's own programs."""
     return processes.start(
         (sys.executable, "-I", "-m", _program(module), *arguments),
@@ -62,17 +62,17 @@ def _program(module: str) -> str:
     return f"symphony_doctor.lab.{module}"
 
 
-async def greets(root: Path, lab: LabState, node: NodeState) -> None:
+async def wait_until_responding(root: Path, lab: LabState, node: LabNodeState) -> None:
     """Wait until a node's client port and UI port respond. Raises ``LabError``, with its error if the server ends."""
     port_name = None
     async for _ in poll(_GREETING_WITHIN, _POLL):
         if (port_name := await _unresponsive_port(lab, node)) is None:
             return
-        check(root, node)
+        raise_if_stopped(root, node)
     raise LabError(f"{node.address.name}: the {port_name} port does not respond within {_GREETING_WITHIN:g} s")
 
 
-async def _unresponsive_port(lab: LabState, node: NodeState) -> str | None:
+async def _unresponsive_port(lab: LabState, node: LabNodeState) -> str | None:
     """Return which port of a node does not respond yet, "client" or "UI"; ``None`` if both do.
 
     Raises ``PortClashError`` if another program has the UI port.
@@ -80,7 +80,7 @@ async def _unresponsive_port(lab: LabState, node: NodeState) -> str | None:
     if not await http.sends_greeting(node.address.host, node.address.client_port):
         return "client"
     # the program that answers on the UI ports starts more slowly than a server
-    if any(process.alive for process in uis(lab)):
+    if any(process.alive for process in ui_processes(lab)):
         status = await control.http_status(node.address.ui_port, http.PING, node.address.host)
         if status is None:
             return "UI"
@@ -90,7 +90,7 @@ async def _unresponsive_port(lab: LabState, node: NodeState) -> str | None:
     return None
 
 
-def check(root: Path, node: NodeState) -> None:
+def raise_if_stopped(root: Path, node: LabNodeState) -> None:
     """Raise ``LabError`` with the last error of a server if it has ended by itself."""
     if node.process is not None and not node.process.alive:
         name = node.address.name

@@ -10,9 +10,9 @@ from msgspec import Struct, field
 
 from symphony_doctor.formats.position import NOT_JSON
 from symphony_doctor.lab.errors import LabError
-from symphony_doctor.lab.identity import AccountKeys, Identity
+from symphony_doctor.lab.identity import AccountKeys, LabIdentity
 from symphony_doctor.lab.layout import NodeAddress, write_private
-from symphony_doctor.lab.processes import Process
+from symphony_doctor.lab.processes import LabProcess
 
 T = TypeVar("T")
 
@@ -21,11 +21,11 @@ CREDENTIALS = "credentials"
 _KEYS_FILE = "keys.json"
 
 
-class NodeState(Struct):
+class LabNodeState(Struct):
     """A node of a lab, as it is now."""
 
     address: NodeAddress
-    process: Process | None = None
+    process: LabProcess | None = None
     # Given to the server on its command line: they win over nats.config, which stays as it is.
     arguments: tuple[str, ...] = ()
     in_setup: bool = False
@@ -43,8 +43,8 @@ class LabState(Struct):
 
     server: str
     detached: bool
-    nodes: list[NodeState]
-    helpers: list[Process] = field(default_factory=list)
+    nodes: list[LabNodeState]
+    helpers: list[LabProcess] = field(default_factory=list)
     tls: bool = False
     # What the cluster information service says; None for what is right.
     reported_replicas: int | None = field(default=None, name="told_replicas")  # its key in existing state files
@@ -54,10 +54,10 @@ class LabState(Struct):
         _write(root / STATE_FILE, self)
 
 
-class Keys(Struct):
+class LabKeys(Struct):
     """The secrets of a lab."""
 
-    identity: Identity
+    identity: LabIdentity
     users: list[AccountKeys]
 
     def save(self, root: Path) -> None:
@@ -70,12 +70,12 @@ def load_state(root: Path) -> LabState:
     return _read(root / STATE_FILE, LabState, "the state")
 
 
-def load_keys(root: Path) -> Keys:
+def load_keys(root: Path) -> LabKeys:
     """Read the secrets."""
-    return _read(root / CREDENTIALS / _KEYS_FILE, Keys, "the keys")
+    return _read(root / CREDENTIALS / _KEYS_FILE, LabKeys, "the keys")
 
 
-def _write(path: Path, value: LabState | Keys) -> None:
+def _write(path: Path, value: LabState | LabKeys) -> None:
     write_private(path, msgspec.json.format(msgspec.json.encode(value), indent=2).decode() + "\n")
 
 

@@ -13,7 +13,7 @@ from typing import Any, Final, TypeVar
 from msgspec import structs
 
 from symphony_doctor.legacy.arguments import declared_version
-from symphony_doctor.model.action import Action, ActionIO, Refusal, Step
+from symphony_doctor.model.action import Action, ActionIO, ActionStep, Refusal
 from symphony_doctor.model.check import Check
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Command
@@ -190,7 +190,7 @@ def adapted_action(action: Action, failure: type[Exception]) -> Action:
         return action
 
     @wraps(action.plan)
-    def plan(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
+    def plan(parameters: Mapping[str, str], cluster: Cluster) -> tuple[ActionStep, ...] | Refusal:
         steps = action.plan(parameters, cluster)
         if not isinstance(steps, tuple):
             return steps  # a refusal

@@ -47,10 +47,10 @@ _SERVICE_MANAGER_HEADINGS: Final = frozenset({"systemd", "or Docker Compose"})
 
 def with_procedure(remedy: Remedy) -> Remedy:
     """Return a remedy of a check with its steps in ``procedure``, ready to be guarded and rendered."""
-    return replace(remedy, commands=(), procedure=typed(remedy.commands))
+    return replace(remedy, commands=(), procedure=to_typed_steps(remedy.commands))
 
 
-def typed(commands: Iterable[AnyStep | Command | str]) -> tuple[AnyStep, ...]:
+def to_typed_steps(commands: Iterable[AnyStep | Command | str]) -> tuple[AnyStep, ...]:
     """Convert the commands of a remedy to typed steps, such as ``Restart``. Steps that are already typed stay.
 
     A string is printed as it is. A ``Command`` is omitted if the step before it already does its work. For example,

@@ -6,13 +6,13 @@ from collections.abc import Iterable
 
 from symphony_doctor.derivation.nats_config import without_tag
 from symphony_doctor.derivation.node_files import NATS
-from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.jetstream.client import JetStreamClient
 from symphony_doctor.jetstream.server_reports import StreamRecord
 from symphony_doctor.join.context import JoinContext
 from symphony_doctor.join.memory import create_again
 from symphony_doctor.join.record import Phase
 from symphony_doctor.join.state import restore_missing
-from symphony_doctor.join.stops import consent_of_join
+from symphony_doctor.join.stops import accepted_risks_of_join
 from symphony_doctor.operations import files
 
 
@@ -39,7 +39,7 @@ async def restore_primary(context: JoinContext) -> None:
     context.complete(Phase.RECORDED)
 
 
-async def remove_tags(context: JoinContext, system: JetStream) -> None:
+async def remove_tags(context: JoinContext, system: JetStreamClient) -> None:
     """Remove the server tag with which a join of version 1 has kept streams off some nodes, and restart these."""
     if context.record.version != 1 or context.record.inherits:
         return
@@ -49,12 +49,12 @@ async def remove_tags(context: JoinContext, system: JetStream) -> None:
         cleaned = without_tag(text, path)
         if cleaned != text:
             await files.write(node.shell, path, cleaned.encode(), context.kept(path))
-            await context.stop((node,), consent_of_join(returns=True, keeps_quorum=True))
+            await context.stop((node,), accepted_risks_of_join(returns=True, keeps_quorum=True))
             await context.start((node,))
             await context.members(system)
 
 
-async def create_memory_streams(context: JoinContext, system: JetStream) -> None:
+async def create_memory_streams(context: JoinContext, system: JetStreamClient) -> None:
     """Create the streams in memory again, which a join of version 1 did not register."""
     record = context.record
     if record.version == 1 and not record.grows:
@@ -62,7 +62,7 @@ async def create_memory_streams(context: JoinContext, system: JetStream) -> None
         await context.in_accounts(system, memory, _create_again, len(context.nodes), skipped=lambda _: None)
 
 
-async def _create_again(client: JetStream, streams: Iterable[StreamRecord]) -> None:
+async def _create_again(client: JetStreamClient, streams: Iterable[StreamRecord]) -> None:
     for stream in streams:
         await create_again(client, stream)
 

@@ -5,15 +5,15 @@ from __future__ import annotations
 from typing import Final
 
 from symphony_doctor.changes import journal as journals
-from symphony_doctor.changes.journal import StepRecord, last_entry_by_step
+from symphony_doctor.changes.journal import StepJournal, last_entry_by_step
 from symphony_doctor.changes.runner.node_steps import RestartNode
-from symphony_doctor.changes.runner.record import STARTING, PlanRecord, Recorded
-from symphony_doctor.safety.gate import Consent
+from symphony_doctor.changes.runner.record import STARTING, PlanRecord, RecordableStep
+from symphony_doctor.safety.gate import AcceptedRisks
 
 _ACTION: Final = "node.remove"
 
 
-def continue_earlier_removal(record: PlanRecord, removal: Recorded, *, is_dry_run: bool) -> None:
+def continue_earlier_removal(record: PlanRecord, removal: RecordableStep, *, is_dry_run: bool) -> None:
     """Take over a removal of the same node that a release up to 0.5.0 has left unfinished in the journal.
 
     Copy its progress into ``record``, and close its journal entry. A dry run takes it over only in memory.
@@ -31,7 +31,7 @@ def continue_earlier_removal(record: PlanRecord, removal: Recorded, *, is_dry_ru
         restarting_node = entry.before.get("restarting")
         if restarting_node:
             # the earlier run was interrupted in a restart of this node, so record that it still has to be started
-            record.write(RestartNode(restarting_node, record, Consent()), STARTING)
+            record.write(RestartNode(restarting_node, record, AcceptedRisks()), STARTING)
         record.write(removal, journals.PLANNED, entry.words, entry.before)
         # close the earlier release's entry
-        StepRecord(journal, entry).write(journals.DONE, "continued in another plan")
+        StepJournal(journal, entry).write(journals.DONE, "continued in another plan")

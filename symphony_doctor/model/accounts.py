@@ -4,16 +4,18 @@ from __future__ import annotations
 
 from msgspec import Struct
 
-from symphony_doctor.model.evidence import State
+from symphony_doctor.model.evidence import EvidenceState
 from symphony_doctor.model.identity import Flaw, Token
 
-_UNREAD = frozenset(map(str, (State.TIMED_OUT, State.INTERRUPTED, State.DENIED, State.NOT_ASKED)))
+_UNREAD = frozenset(
+    map(str, (EvidenceState.TIMED_OUT, EvidenceState.INTERRUPTED, EvidenceState.DENIED, EvidenceState.NOT_ASKED))
+)
 
 
 class AccountFile(Struct, frozen=True):
     """``<account public key>.jwt`` in a node's resolver directory. ``size`` in bytes.
 
-    If the file was listed but not read, ``token`` is a ``Flaw`` whose reason is the ``State`` of the evidence.
+    If the file was listed but not read, ``token`` is a ``Flaw`` whose reason is the ``EvidenceState`` of the evidence.
     ``Seen.lacking`` has the cause.
     """
 

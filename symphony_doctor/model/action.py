@@ -1,4 +1,4 @@
-"""The types of repairs: an ``Action``, the ``Step`` that it plans, and the ``ActionIO`` that applies it."""
+"""The types of repairs: an ``Action``, the ``ActionStep`` that it plans, and the ``ActionIO`` that applies it."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ class Access(Struct, frozen=True):
     """all subjects that the step and its undo publish to; a temporary user gets the permission for these"""
 
 
-class Step(Struct, frozen=True):
+class ActionStep(Struct, frozen=True):
     """One planned change, with everything that the user sees before confirming it.
 
     Right before it applies a step, the doctor plans the finding again from fresh evidence. It refuses the step unless
@@ -241,9 +241,9 @@ class ActionIO(Protocol):
         """Remove the backup ``kept`` of ``path`` if its SHA-256 is ``expected``. Return true if it existed."""
 
 
-PlanFunction: TypeAlias = Callable[[Mapping[str, str], Cluster], tuple[Step, ...] | Refusal]
-ApplyFunction: TypeAlias = Callable[[Step, ActionIO], Awaitable[str]]
-UndoFunction: TypeAlias = Callable[[Step, Mapping[str, Any], ActionIO], Awaitable[str]]
+PlanFunction: TypeAlias = Callable[[Mapping[str, str], Cluster], tuple[ActionStep, ...] | Refusal]
+ApplyFunction: TypeAlias = Callable[[ActionStep, ActionIO], Awaitable[str]]
+UndoFunction: TypeAlias = Callable[[ActionStep, Mapping[str, Any], ActionIO], Awaitable[str]]
 
 
 class Action(Struct, frozen=True, metaclass=Version1Arguments):

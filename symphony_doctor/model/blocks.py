@@ -20,13 +20,13 @@ from symphony_doctor.model.command import (
     command_line,
     command_of,
     edit_instruction,
-    explanation,
-    harmless,
+    escape_for_comment,
+    why_not_printable,
 )
 from symphony_doctor.model.words import capitalised, join_names
 
 
-class Block(Struct, frozen=True):
+class CommandBlock(Struct, frozen=True):
     """A sentence for a person, and the lines to paste after it. One of them can be empty."""
 
     text: str
@@ -42,7 +42,7 @@ class _Part(Struct, frozen=True):
     task: str = ""
 
 
-def blocks_of(commands: Iterable[Command | str], *, in_order: bool) -> tuple[Block, ...]:
+def blocks_of(commands: Iterable[Command | str], *, in_order: bool) -> tuple[CommandBlock, ...]:
     """Return the commands of a remedy in blocks that a person can paste whole, each below a sentence.
 
     With ``in_order``, each command relies on those before it. So if a command cannot be shown, the other commands for
@@ -57,12 +57,12 @@ def blocks_of(commands: Iterable[Command | str], *, in_order: bool) -> tuple[Blo
     previous_part = None
     for part in parts:
         sentence = _introduction(part, previous_part, has_hosts=has_hosts)
-        blocks.append(Block(sentence, _chain_commands(part.commands)))
+        blocks.append(CommandBlock(sentence, _chain_commands(part.commands)))
         previous_part = part
     return tuple(blocks)
 
 
-def block_lines(blocks: Iterable[Block]) -> Iterator[str]:
+def block_lines(blocks: Iterable[CommandBlock]) -> Iterator[str]:
     """Yield blocks as plain text, with the commands indented below their sentence."""
     for block in blocks:
         if block.text:
@@ -124,7 +124,7 @@ def _add_command(parts: list[_Part], command: Command, headings: tuple[str, ...]
 
 def _manual_task(command: Command) -> str:
     """Return the comment that replaces a manual edit, or a command that cannot be shown; empty for other commands."""
-    if why_not_shown := explanation(command):
+    if why_not_shown := why_not_printable(command):
         return why_not_shown
     return edit_instruction(command) if command.arguments[0] == EDITOR else ""
 
@@ -136,7 +136,9 @@ def _without_broken_sequences(commands: list[Command]) -> Iterator[Command]:
     """
     for _, group in groupby(commands, lambda command: command.node):
         node_commands = list(group)
-        unprintable_by_reason = {explanation(command): command for command in node_commands if explanation(command)}
+        unprintable_by_reason = {
+            why_not_printable(command): command for command in node_commands if why_not_printable(command)
+        }
         yield from unprintable_by_reason.values() or node_commands
 
 
@@ -191,12 +193,12 @@ def _introduction(part: _Part, previous: _Part | None, *, has_hosts: bool) -> st
     """Return the sentence above a block of commands, such as "If that worked, on node2: HEADING. TASK".
 
     A remedy is printed in parts, each with its hosts, headings, commands, and a task to do by hand. ``previous`` is
-    the part before this one. ``has_hosts`` means that the remedy has commands for nodes. ``harmless`` makes a text
-    safe to print.
+    the part before this one. ``has_hosts`` means that the remedy has commands for nodes. ``escape_for_comment`` makes a
+    text safe to print.
     """
     circumstances = [] if previous is None else [_transition_from(previous)]
     circumstances += _places_of(part, has_hosts=has_hosts)
-    sentences = (*map(harmless, part.headings), *cautions(part.commands), part.task.removeprefix("# "))
+    sentences = (*map(escape_for_comment, part.headings), *cautions(part.commands), part.task.removeprefix("# "))
     text = ". ".join(sentence for sentence in sentences if sentence)
     if not circumstances:
         return text
@@ -216,7 +218,7 @@ def _places_of(part: _Part, *, has_hosts: bool) -> Iterator[str]:
     This machine is named only with ``has_hosts``, that is, if other commands of the remedy run on nodes.
     """
     if part.hosts:
-        yield f"on {join_names(map(harmless, part.hosts))}"
+        yield f"on {join_names(map(escape_for_comment, part.hosts))}"
     elif has_hosts and part.commands:
         yield "on this machine"
     if any(command.is_relative for command in part.commands):

@@ -34,7 +34,7 @@ USUAL_WEBSOCKET_PATH: Final = "/ws"
 """The path of the WebSocket in Symphony's sample for nginx. A proxy may use any other."""
 
 
-class Endpoint(Struct, frozen=True):
+class ClientEndpoint(Struct, frozen=True):
     """An address that clients connect to. For NATS, ``tls`` demands TLS; without it, the greeting decides."""
 
     protocol: Protocol
@@ -67,9 +67,9 @@ class Endpoint(Struct, frozen=True):
         return f"{scheme}://{self.authority}"
 
     @property
-    def usual_websocket(self) -> Endpoint:
+    def usual_websocket(self) -> ClientEndpoint:
         """Return the address at which the WebSocket of this web address probably is."""
-        return Endpoint(Protocol.WEBSOCKET, self.host, self.port, self.tls, self.path + USUAL_WEBSOCKET_PATH)
+        return ClientEndpoint(Protocol.WEBSOCKET, self.host, self.port, self.tls, self.path + USUAL_WEBSOCKET_PATH)
 
 
 class Stage(StrEnum):

@@ -52,7 +52,7 @@ from symphony_doctor.model.server import (
 from symphony_doctor.model.services import ClusterInfo, Extension, Ui
 from symphony_doctor.model.stored_copy import StoredCopies
 
-BUNDLE_MARK: Final = "#bundle:"
+BUNDLE_SEPARATOR: Final = "#bundle:"
 """Stands between the path of a bundle and a directory in it, if another bundle has the same directory."""
 
 
@@ -254,7 +254,7 @@ class Node(Struct, frozen=True, metaclass=Version1Arguments):
         if self.directory is None:
             return None
         if "://" not in self.directory:
-            _bundle, _, path = self.directory.rpartition(BUNDLE_MARK)
+            _bundle, _, path = self.directory.rpartition(BUNDLE_SEPARATOR)
             return path
         scheme, _, place = self.directory.partition("://")
         # the path follows the host, or the namespace and the name of a pod

@@ -292,7 +292,7 @@ def paste_lines(commands: Iterable[Command | str], *, in_order: bool) -> tuple[s
         return distinct_lines.pop()  # all nodes need the same commands
     all_lines: list[str] = []
     for node, lines in groups:
-        place = "any machine" if node is None else harmless(node, _MAX_SHOWN_CHARACTERS)
+        place = "any machine" if node is None else escape_for_comment(node, _MAX_SHOWN_CHARACTERS)
         all_lines += (f"# on {place}", *lines)
     return tuple(all_lines)
 
@@ -308,7 +308,7 @@ def lines_by_node(
 
 def _lines_of_node(commands: tuple[Command, ...], *, in_order: bool) -> tuple[str, ...]:
     """Return the lines of some commands. With ``in_order``, return only the reasons if one cannot be shown."""
-    reasons = filter(None, map(explanation, commands))
+    reasons = filter(None, map(why_not_printable, commands))
     distinct_reasons = tuple(dict.fromkeys(reasons))
     if distinct_reasons and in_order:
         return distinct_reasons
@@ -322,7 +322,7 @@ def _render_lines(commands: Sequence[Command]) -> Iterator[str]:
     has_credentials_hint = False
     for command in commands:
         if command.comment and command.comment != previous_heading:
-            yield f"# {harmless(command.comment)}"
+            yield f"# {escape_for_comment(command.comment)}"
         previous_heading = command.comment
         if command.needs_credentials and not has_credentials_hint:
             has_credentials_hint = True
@@ -333,7 +333,7 @@ def _render_lines(commands: Sequence[Command]) -> Iterator[str]:
 
 def _line_or_instruction(command: Command) -> str:
     """Return the shell line of a command, the instruction for an edit, or the reason why it cannot be shown."""
-    if why_not_shown := explanation(command):
+    if why_not_shown := why_not_printable(command):
         return why_not_shown
     if command.arguments[0] == EDITOR:
         return edit_instruction(command)
@@ -342,7 +342,7 @@ def _line_or_instruction(command: Command) -> str:
 
 def edit_instruction(command: Command) -> str:
     """Return the comment for a manual edit: ``# Edit FILE line N: change KEY from OLD to NEW``."""
-    files = " and ".join(harmless(file) for file in command.arguments[1:])
+    files = " and ".join(escape_for_comment(file) for file in command.arguments[1:])
     instruction = f"# Edit {files}"
     change = command.change
     if change is None:
@@ -355,9 +355,9 @@ def edit_instruction(command: Command) -> str:
 
 def _describe_change(change: SettingChange) -> str:
     """Return the change of a setting as an instruction for a person; empty if it has no known operation."""
-    key = harmless(change.key)
-    value = harmless(change.value)
-    old = harmless(change.old)
+    key = escape_for_comment(change.key)
+    value = escape_for_comment(change.value)
+    old = escape_for_comment(change.old)
     descriptions = {
         "set": f"change {key} from {old} to {value}" if change.old else f"set {key} to {value}",
         "copy": f"set {key} to the value of {value}",
@@ -370,18 +370,20 @@ def _describe_change(change: SettingChange) -> str:
     return descriptions.get(change.operation, "")
 
 
-def explanation(command: Command) -> str:
+def why_not_printable(command: Command) -> str:
     """Return a comment that explains why a command is not shown; empty if it can be pasted."""
     if command.withheld:
-        return f"# No command for {harmless(command.arguments[-1], _MAX_SHOWN_CHARACTERS)}: {command.withheld}"
+        return (
+            f"# No command for {escape_for_comment(command.arguments[-1], _MAX_SHOWN_CHARACTERS)}: {command.withheld}"
+        )
     for text in (*command.arguments, command.input or "", *command.pipe, *command.then):
         if not text.isprintable() or len(text) > _MAX_ARGUMENT_CHARACTERS:
             why = "it is too long" if text.isprintable() else "it contains characters that cannot be pasted safely"
-            return f"# No command for {harmless(text, _MAX_SHOWN_CHARACTERS)}: {why}"
+            return f"# No command for {escape_for_comment(text, _MAX_SHOWN_CHARACTERS)}: {why}"
     return ""
 
 
-def harmless(text: str, most: int = _MAX_COMMENT_CHARACTERS) -> str:
+def escape_for_comment(text: str, most: int = _MAX_COMMENT_CHARACTERS) -> str:
     """Escape a text for a shell comment, and cut it after ``most`` characters.
 
     By default, interactive zsh runs pasted comments as commands. CI systems obey ``##[command]`` in any output.

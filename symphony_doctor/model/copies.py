@@ -12,20 +12,20 @@ from msgspec import Struct
 from symphony_doctor.model import timing
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Discard
-from symphony_doctor.model.copy_comparison import Comparison, Copy, Relation, is_other_history
-from symphony_doctor.model.copy_samples import CopySamples, server_with
+from symphony_doctor.model.copy_comparison import ReplicaComparison, ReplicaNumbers, ReplicaRelation, is_other_history
+from symphony_doctor.model.copy_samples import ReplicaSamples, server_with
 from symphony_doctor.model.forgotten_purges import may_have_forgotten_purge
 from symphony_doctor.model.jetstream import Stream, StreamState
 from symphony_doctor.model.lookup import by_key, reported_consumers
 
-_MAX_ACK_CLEANUP_SECONDS: Final = 2 * timing.INTEREST_SWEEP
+_MAX_ACK_CLEANUP_SECONDS: Final = 2 * timing.INTEREST_CLEANUP
 """Seconds after its start within which a server removes acknowledged messages."""
 
 _MAX_SETTLING_SECONDS: Final = timing.ELECTION_ROUND
 """Seconds after its start in which a server can be unhealthy without a finding."""
 
 
-class Vote(Struct, frozen=True):
+class ReplicaChoice(Struct, frozen=True):
     """The choice of the replicas to keep, for a stream whose replicas have diverged permanently.
 
     ``kept`` are the replicas to keep, and ``odd`` the diverged ones. ``leader`` is the node that leads the stream.
@@ -35,8 +35,8 @@ class Vote(Struct, frozen=True):
     """
 
     stream: Stream
-    kept: tuple[Copy, ...]
-    odd: tuple[Copy, ...]
+    kept: tuple[ReplicaNumbers, ...]
+    odd: tuple[ReplicaNumbers, ...]
     leader: str
     is_contested: bool
     has_purged: bool = False
@@ -47,7 +47,7 @@ class Vote(Struct, frozen=True):
         return any(replica.node == self.leader for replica in self.kept)
 
 
-class Conflict(Struct, frozen=True):
+class ReplicaConflict(Struct, frozen=True):
     """A replica on ``node`` that would be discarded, although it has messages that its replacement lacks.
 
     ``kept`` is the replacement; ``None`` if no replica remains. In that case ``discarded`` is ``None`` if its
@@ -56,18 +56,18 @@ class Conflict(Struct, frozen=True):
 
     stream: Stream
     node: str
-    discarded: Copy | None
-    kept: Copy | None
+    discarded: ReplicaNumbers | None
+    kept: ReplicaNumbers | None
 
 
-class Cost(Struct, frozen=True):
+class DiscardCost(Struct, frozen=True):
     """The messages that are lost if some replicas are discarded.
 
     ``unknown`` are the streams whose replicas cannot be compared. With ``is_choice``, the remaining replicas also
     have, or may have, messages that the discarded ones lack.
     """
 
-    conflicts: tuple[Conflict, ...] = ()
+    conflicts: tuple[ReplicaConflict, ...] = ()
     unknown: tuple[Stream, ...] = ()
     is_choice: bool = False
 
@@ -80,7 +80,7 @@ class Cost(Struct, frozen=True):
 class _ReplacementEffect(NamedTuple):
     """What happens if a node discards its replica of one stream, and gets another replica in its place."""
 
-    conflict: Conflict | None = None
+    conflict: ReplicaConflict | None = None
     """set if messages can be lost"""
     may_gain: bool = False
     """the discarded replica is, or may be, the worse one: it lacks messages, or has outdated ones"""
@@ -88,14 +88,14 @@ class _ReplacementEffect(NamedTuple):
     """the two replicas can be compared"""
 
 
-class Copies:
+class ClusterReplicas:
     """The replicas of all streams of a cluster, compared with each other. Each value is computed on first use."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
-        self._samples = CopySamples(cluster)
+        self._samples = ReplicaSamples(cluster)
 
-    def of(self, stream: Stream) -> dict[str, Copy]:
+    def of(self, stream: Stream) -> dict[str, ReplicaNumbers]:
         """Return the known replicas of a stream by node, from the servers or else from the disks."""
         return self._samples.of(stream)
 
@@ -104,7 +104,7 @@ class Copies:
         return self._samples.reported(stream.account, stream.name)
 
     @cached_property
-    def votes(self) -> tuple[Vote, ...]:
+    def votes(self) -> tuple[ReplicaChoice, ...]:
         """The choice of replicas for each stream whose replicas differ and will not become the same."""
         choices = map(self._choose_replicas, self._unequal_streams)
         return tuple(choice for choice in choices if choice is not None)
@@ -126,13 +126,13 @@ class Copies:
     def _unequal_streams(self) -> tuple[Stream, ...]:
         return tuple(filter(self._samples.may_differ, self._cluster.streams))
 
-    def cost(self, discards: Iterable[Discard]) -> Cost:
+    def cost(self, discards: Iterable[Discard]) -> DiscardCost:
         """Return the messages that are lost if all these replicas are discarded, and copied again from others.
 
         A conflict is a discarded replica with messages that its replacement lacks. A gaining node is one whose own
         replica may be the worse one, because it lacks messages or has outdated ones.
         """
-        conflicts: list[Conflict] = []
+        conflicts: list[ReplicaConflict] = []
         incomparable_streams: list[Stream] = []
         gaining_nodes: set[str] = set()
         for (account, name), stream_discards in _discards_by_stream(discards).items():
@@ -152,10 +152,10 @@ class Copies:
                 incomparable_streams.append(stream)
         # it is a choice, and not a plain loss, if each node that loses messages may have the worse replica
         is_choice = all(conflict.node in gaining_nodes for conflict in conflicts)
-        return Cost(tuple(conflicts), tuple(incomparable_streams), is_choice)
+        return DiscardCost(tuple(conflicts), tuple(incomparable_streams), is_choice)
 
     def _effect_of_replacement(
-        self, stream: Stream, comparison: Comparison, node: str, source_node: str | None
+        self, stream: Stream, comparison: ReplicaComparison, node: str, source_node: str | None
     ) -> _ReplacementEffect:
         """Return what happens if ``node`` discards its replica, and copies that of ``source_node``.
 
@@ -170,22 +170,24 @@ class Copies:
             return _ReplacementEffect(may_gain=replacement is not None and not replacement.is_empty)
         # the last replica is discarded, with all its messages
         if source_node is None:
-            return _ReplacementEffect(Conflict(stream, node, discarded, kept=None), may_gain=True)
+            return _ReplacementEffect(ReplicaConflict(stream, node, discarded, kept=None), may_gain=True)
         if discarded is None or replacement is None:
             return _ReplacementEffect(is_known=False)
         may_lose_messages = comparison.may_have_extra_messages(discarded, replacement)
-        conflict = Conflict(stream, node, discarded, replacement) if may_lose_messages else None
+        conflict = ReplicaConflict(stream, node, discarded, replacement) if may_lose_messages else None
         is_outdated = self._has_outdated_messages(stream, comparison, discarded, replacement)
         lacks_messages = comparison.has_extra_messages(replacement, discarded)
         needs_second_sample = comparison.needs_second_sample(discarded, replacement)
         return _ReplacementEffect(conflict, may_gain=is_outdated or lacks_messages, is_known=not needs_second_sample)
 
-    def _has_outdated_messages(self, stream: Stream, comparison: Comparison, replica: Copy, reference: Copy) -> bool:
+    def _has_outdated_messages(
+        self, stream: Stream, comparison: ReplicaComparison, replica: ReplicaNumbers, reference: ReplicaNumbers
+    ) -> bool:
         """Tell whether ``replica`` may still have messages that ``reference`` has removed on purpose.
 
         A work queue or an interest stream removes messages after their acknowledgement, and any stream can be purged.
         """
-        removes_acknowledged = comparison.removals.is_consumed
+        removes_acknowledged = comparison.removals.acks_remove_messages
         if removes_acknowledged and self._has_only_acknowledged_extras(stream, replica, reference):
             return True
         return self._may_have_purged_messages(replica, comparison)
@@ -233,7 +235,9 @@ class Copies:
             return True
         return self._does_any_seem_to_lack(comparison, leader, followers)
 
-    def _is_any_behind_for_long(self, comparison: Comparison, leader: Copy, followers: list[Copy]) -> bool:
+    def _is_any_behind_for_long(
+        self, comparison: ReplicaComparison, leader: ReplicaNumbers, followers: list[ReplicaNumbers]
+    ) -> bool:
         """Tell whether a follower that counts as current, or a server that has just started, is long behind."""
         current_followers = [replica for replica in followers if replica.is_current]
         # a server that has just started can be healthy in the second sample, which must then compare its replicas too
@@ -244,7 +248,9 @@ class Copies:
         ]
         return any(comparison.is_behind_for_long(leader, replica) for replica in (*current_followers, *just_started))
 
-    def _does_any_seem_to_lack(self, comparison: Comparison, leader: Copy, followers: list[Copy]) -> bool:
+    def _does_any_seem_to_lack(
+        self, comparison: ReplicaComparison, leader: ReplicaNumbers, followers: list[ReplicaNumbers]
+    ) -> bool:
         """Tell whether some replica seems to lack messages that the leader or a healthy server has."""
         for replica, reference in permutations((leader, *followers), 2):
             is_reliable = reference is leader or reference.node in self._samples.healthy
@@ -252,13 +258,13 @@ class Copies:
                 return True
         return False
 
-    def _awaits_another_replica(self, choice: Vote) -> bool:
+    def _awaits_another_replica(self, choice: ReplicaChoice) -> bool:
         """Tell whether a contested choice omits a follower that may be only a moment behind, and could decide it."""
         compared_nodes = {replica.node for replica in (*choice.kept, *choice.odd)}
         followers = self._samples.followers(choice.stream, self.of(choice.stream))
         return choice.is_contested and any(replica.node not in compared_nodes for replica, _peer in followers)
 
-    def _choose_replicas(self, stream: Stream) -> Vote | None:
+    def _choose_replicas(self, stream: Stream) -> ReplicaChoice | None:
         """Divide the replicas of a stream into those to keep and the diverged ones; ``None`` if none has diverged.
 
         A replica does not count if it differs only by acknowledged messages that its server is about to remove. A
@@ -279,9 +285,9 @@ class Copies:
         is_contested = any(comparison.may_have_extra_messages(replica, best[0]) for replica in diverged)
         # true if the only reason to discard the diverged replicas is that they may have brought purged messages back
         has_purged = all(replica not in candidates for replica in diverged)
-        return Vote(stream, tuple(best), diverged, leader, is_contested, has_purged)
+        return ReplicaChoice(stream, tuple(best), diverged, leader, is_contested, has_purged)
 
-    def _may_have_purged_messages(self, replica: Copy, comparison: Comparison) -> bool:
+    def _may_have_purged_messages(self, replica: ReplicaNumbers, comparison: ReplicaComparison) -> bool:
         """Tell whether a replica can begin earlier than others because a server has forgotten a purge in a crash."""
         reported = _reported_by_servers(comparison)
         beginning_later = [
@@ -294,7 +300,7 @@ class Copies:
         longer = [other for other in reported if other is replica or not comparison.differs(replica, other)]
         return may_have_forgotten_purge(self._cluster, longer, shorter)
 
-    def _comparable_replicas(self, stream: Stream, comparison: Comparison) -> list[Copy]:
+    def _comparable_replicas(self, stream: Stream, comparison: ReplicaComparison) -> list[ReplicaNumbers]:
         """Return the leader's replica and those of its followers that are not catching up; none without a leader.
 
         A follower counts if it is current, or if it has messages that did not come from the leader.
@@ -311,23 +317,28 @@ class Copies:
                 replicas.append(replica)
         return replicas
 
-    def _has_foreign_messages(self, replica: Copy, leader: Copy, comparison: Comparison) -> bool:
+    def _has_foreign_messages(
+        self, replica: ReplicaNumbers, leader: ReplicaNumbers, comparison: ReplicaComparison
+    ) -> bool:
         """Tell whether a replica ends with messages that did not come from its leader."""
         if replica.last <= leader.last:
             return False
         relation = comparison.relation(leader, replica)
         is_healthy = replica.node in self._samples.healthy
-        return relation is Relation.DIVERGED or (relation is Relation.LACKING and is_healthy)
+        return relation is ReplicaRelation.DIVERGED or (relation is ReplicaRelation.LACKING and is_healthy)
 
-    def _best_group(self, stream: Stream, comparison: Comparison, replicas: list[Copy]) -> list[Copy]:
+    def _best_group(
+        self, stream: Stream, comparison: ReplicaComparison, replicas: list[ReplicaNumbers]
+    ) -> list[ReplicaNumbers]:
         """Return the replicas to keep: the largest group that agrees, if possible of those that lack no message.
 
-        In an interest or work queue stream (``is_consumed``), acknowledgements remove messages, so a replica with more
-        messages can be the outdated one. The largest group is then chosen among all replicas. But if its additional
-        messages are all acknowledged, it is outdated, and the group of the replica that has removed the most wins.
+        In an interest or work queue stream (``acks_remove_messages``), acknowledgements remove messages, so a replica
+        with more messages can be the outdated one. The largest group is then chosen among all replicas. But if its
+        additional messages are all acknowledged, it is outdated, and the group of the replica that has removed the most
+        wins.
         """
         complete = _replicas_lacking_nothing(comparison, replicas)
-        if not comparison.removals.is_consumed:
+        if not comparison.removals.acks_remove_messages:
             groups = [comparison.agreeing_group(replica, replicas) for replica in complete or replicas]
             return max(groups, key=len)
         # the complete replicas come first, so that their group wins a tie
@@ -337,7 +348,7 @@ class Copies:
         is_outdated = any(self._has_only_acknowledged_extras(stream, replica, shortest) for replica in largest_group)
         return comparison.agreeing_group(shortest, replicas) if is_outdated else largest_group
 
-    def _has_only_acknowledged_extras(self, stream: Stream, fuller: Copy, other: Copy) -> bool:
+    def _has_only_acknowledged_extras(self, stream: Stream, fuller: ReplicaNumbers, other: ReplicaNumbers) -> bool:
         """Tell whether ``fuller`` has more than ``other`` only by old messages that all consumers have acknowledged.
 
         That is not a proof: a consumer also moves past messages that its server has lost.
@@ -375,14 +386,16 @@ class Copies:
                     origins.add((stream.state.account, upstream.name))
         return frozenset(origins)
 
-    def _awaits_ack_cleanup(self, replica: Copy, replicas: Iterable[Copy], comparison: Comparison) -> bool:
+    def _awaits_ack_cleanup(
+        self, replica: ReplicaNumbers, replicas: Iterable[ReplicaNumbers], comparison: ReplicaComparison
+    ) -> bool:
         """Tell whether a replica has more messages only because they were acknowledged while its server was down.
 
         In a work queue or an interest stream, the server removes such messages within minutes after its start. So
         this is assumed if the server has started recently, and another replica has removed more messages. If further
         replicas have the same extra messages, a rolling restart must explain them all.
         """
-        if not comparison.removals.is_consumed:
+        if not comparison.removals.acks_remove_messages:
             return False  # this stream does not remove acknowledged messages
         if comparison.now - self._started_at(replica) > _MAX_ACK_CLEANUP_SECONDS:
             return False  # the server would have removed them by now
@@ -395,7 +408,7 @@ class Copies:
         agreeing = [other for other in others if not comparison.differs(replica, other)]
         return not agreeing or self._is_rolling_restart([replica, *agreeing], shorter, comparison.now)
 
-    def _is_rolling_restart(self, longer: list[Copy], shorter: list[Copy], now: float) -> bool:
+    def _is_rolling_restart(self, longer: list[ReplicaNumbers], shorter: list[ReplicaNumbers], now: float) -> bool:
         """Tell whether a rolling restart explains why the ``longer`` replicas have messages that the ``shorter`` lack.
 
         Each server that was down keeps the messages that were acknowledged meanwhile. So the servers of all longer
@@ -406,18 +419,20 @@ class Copies:
         has_kept_running = any(0 < self._started_at(other) < first_start and not other.shortfall for other in shorter)
         return has_kept_running and now - first_start <= _MAX_ACK_CLEANUP_SECONDS
 
-    def _started_at(self, replica: Copy) -> float:
+    def _started_at(self, replica: ReplicaNumbers) -> float:
         """Return the time at which the server of a replica has started; 0 if it is unknown."""
         server = server_with(self._cluster, replica)
         return server.started_at if server is not None else 0.0
 
 
-def _have_removed_more(comparison: Comparison, replica: Copy, others: list[Copy]) -> list[Copy]:
+def _have_removed_more(
+    comparison: ReplicaComparison, replica: ReplicaNumbers, others: list[ReplicaNumbers]
+) -> list[ReplicaNumbers]:
     """Return those of the ``others`` that differ from ``replica``, and have removed more messages than it has."""
     return [other for other in others if other.removed > replica.removed and comparison.differs(replica, other)]
 
 
-def _does_any_pair_differ(comparison: Comparison, replicas: Iterable[Copy]) -> bool:
+def _does_any_pair_differ(comparison: ReplicaComparison, replicas: Iterable[ReplicaNumbers]) -> bool:
     """Tell whether any two replicas differ.
 
     It is not enough to compare each with the leader: one that responds late can seem to agree with two that differ.
@@ -440,12 +455,12 @@ def _possible_leaders(replica_nodes: Iterable[str], discarding_nodes: Collection
     return remaining_nodes or [None]
 
 
-def _reported_by_servers(comparison: Comparison) -> list[Copy]:
+def _reported_by_servers(comparison: ReplicaComparison) -> list[ReplicaNumbers]:
     """Return the replicas that servers report. Of those that were read from a disk, only the last message is known."""
     return [replica for replica in comparison.copies.values() if replica.messages is not None]
 
 
-def _replicas_lacking_nothing(comparison: Comparison, replicas: list[Copy]) -> list[Copy]:
+def _replicas_lacking_nothing(comparison: ReplicaComparison, replicas: list[ReplicaNumbers]) -> list[ReplicaNumbers]:
     """Return those replicas that have all messages of the others."""
     complete = []
     for replica in replicas:

@@ -1,4 +1,4 @@
-"""The replicas of each stream in a sample of a cluster and in the earlier one, ready for their ``Comparison``."""
+"""The replicas of each stream in a sample of a cluster and in the earlier one, ready to be compared."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.model import timing
 from symphony_doctor.model.cluster import Cluster
-from symphony_doctor.model.copy_comparison import Comparison, Copy, Removals, copy_of
+from symphony_doctor.model.copy_comparison import Removals, ReplicaComparison, ReplicaNumbers, replica_numbers_of
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.jetstream import Replica, Stream, StreamState
 from symphony_doctor.model.lookup import is_healthy, reported_consumers, reported_streams
@@ -24,13 +24,13 @@ _UNKNOWN_CLOCK_LAG_SECONDS: Final = 40.0
 """Assumed lag in seconds of a server's clock that was not read."""
 
 
-def server_with(cluster: Cluster, copy: Copy) -> Server | None:
+def server_with(cluster: Cluster, copy: ReplicaNumbers) -> Server | None:
     """Return the server that has a replica; ``None`` if it was not read."""
     node = cluster.node(copy.node)
     return node.server.value if node is not None and isinstance(node.server, Seen) else None
 
 
-class CopySamples:
+class ReplicaSamples:
     """The replicas of all streams of a cluster, by the names of their nodes.
 
     ``node_names`` maps the name of a server to that of its node, and ``server_names`` is the reverse. ``healthy``
@@ -41,13 +41,13 @@ class CopySamples:
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
         nodes = cluster.nodes
-        self.earlier = CopySamples(cluster.earlier.value) if isinstance(cluster.earlier, Seen) else None
+        self.earlier = ReplicaSamples(cluster.earlier.value) if isinstance(cluster.earlier, Seen) else None
         self.node_names = {node.peer_name: node.name for node in nodes}
         self.server_names = {node.name: node.peer_name for node in nodes}
         self.healthy = {node.name for node in nodes if is_healthy(node)}
         self._versions = {node.version.value for node in nodes if isinstance(node.version, Seen)}
 
-    def comparison(self, stream: Stream) -> Comparison:
+    def comparison(self, stream: Stream) -> ReplicaComparison:
         """Return the replicas of a stream, with the facts that are needed to decide whether they have diverged.
 
         These are the ways in which the stream removes messages, and the most messages that one consumer has yet to
@@ -56,16 +56,18 @@ class CopySamples:
         """
         replicas = self.of(stream)
         removals = Removals.of(stream.config)
-        outstanding = self._outstanding.get((stream.account, stream.name), 0) if removals.is_consumed else 0
+        outstanding = self._outstanding.get((stream.account, stream.name), 0) if removals.acks_remove_messages else 0
         if self.earlier is None:
             is_quiet = self._is_quiet(stream, replicas)
-            return Comparison(replicas, removals=removals, now=self._now, is_quiet=is_quiet, outstanding=outstanding)
+            return ReplicaComparison(
+                replicas, removals=removals, now=self._now, is_quiet=is_quiet, outstanding=outstanding
+            )
         earlier_states = self.earlier.reported(stream.account, stream.name)
-        replicas_before = {node: copy_of(node, state) for node, state in earlier_states}
+        replicas_before = {node: replica_numbers_of(node, state) for node, state in earlier_states}
         # two samples show that a follower keeps up, even if its leader does not report it as current
         keeping_up = self._followers_keeping_up(stream, replicas, replicas_before)
         current_replicas = {replica.node: replace(replica, is_current=True) for replica in keeping_up}
-        return Comparison(
+        return ReplicaComparison(
             copies=replicas | current_replicas,
             before=replicas_before,
             removals=removals,
@@ -75,7 +77,7 @@ class CopySamples:
             has_mixed_versions=len(self._versions) > 1,
         )
 
-    def _is_quiet(self, stream: Stream, replicas: Mapping[str, Copy]) -> bool:
+    def _is_quiet(self, stream: Stream, replicas: Mapping[str, ReplicaNumbers]) -> bool:
         """Tell whether the creation of a stream, its last election and its last message are known to be long ago."""
         change_times = [0.0]
         if stream.state:
@@ -92,7 +94,7 @@ class CopySamples:
             most_by_stream[key] = max(most_by_stream.get(key, 0), consumer.waiting + consumer.unacknowledged)
         return most_by_stream
 
-    def of(self, stream: Stream) -> dict[str, Copy]:
+    def of(self, stream: Stream) -> dict[str, ReplicaNumbers]:
         """Return the known replicas of a stream by node: as their servers report them, or else from the disks."""
         replicas = dict(self.stored.get((stream.account, stream.name), {}))
         leader = self.leader(stream)
@@ -103,7 +105,7 @@ class CopySamples:
             current_followers = {self.node_names.get(peer.name) for peer in stream.state.replicas if peer.current}
         for node, state in states.items():
             is_current = node == leader or (node in current_followers and node in self.healthy)
-            replicas[node] = copy_of(node, state, is_current=is_current)
+            replicas[node] = replica_numbers_of(node, state, is_current=is_current)
         return replicas
 
     def reported(self, account: str, stream: str) -> Iterator[tuple[str, StreamState]]:
@@ -136,7 +138,9 @@ class CopySamples:
                 return True
         return False
 
-    def followers(self, stream: Stream, copies: Mapping[str, Copy]) -> Iterator[tuple[Copy, Replica]]:
+    def followers(
+        self, stream: Stream, copies: Mapping[str, ReplicaNumbers]
+    ) -> Iterator[tuple[ReplicaNumbers, Replica]]:
         """Yield each follower that the leader can reach, as its own server reports it and as the leader does."""
         peers = stream.state.replicas if stream.state is not None else ()
         for peer in peers:
@@ -146,8 +150,8 @@ class CopySamples:
                 yield replica, peer
 
     def _followers_keeping_up(
-        self, stream: Stream, replicas: Mapping[str, Copy], before: Mapping[str, Copy]
-    ) -> Iterator[Copy]:
+        self, stream: Stream, replicas: Mapping[str, ReplicaNumbers], before: Mapping[str, ReplicaNumbers]
+    ) -> Iterator[ReplicaNumbers]:
         """Yield the followers that can count as current, because they have stored every message of the earlier sample.
 
         This is needed because, under load, a leader reports a follower as current only at times. ``replicas`` and
@@ -164,7 +168,7 @@ class CopySamples:
             if has_caught_up and is_following and self._is_comparable_with_leader(stream, replica, leader):
                 yield replica
 
-    def _is_comparable_with_leader(self, stream: Stream, replica: Copy, leader: Copy) -> bool:
+    def _is_comparable_with_leader(self, stream: Stream, replica: ReplicaNumbers, leader: ReplicaNumbers) -> bool:
         """Tell whether a follower's replica may be compared with the leader's.
 
         A replica on a healthy server always may. A server can also be unhealthy because of another stream. Its
@@ -175,14 +179,14 @@ class CopySamples:
         return replica.node in self.healthy or seems_to_lack_messages
 
     @cached_property
-    def stored(self) -> Mapping[tuple[str, str], Mapping[str, Copy]]:
+    def stored(self) -> Mapping[tuple[str, str], Mapping[str, ReplicaNumbers]]:
         """The replicas whose last message was read from a disk, by account and name of their stream, and by node."""
-        by_stream: dict[tuple[str, str], dict[str, Copy]] = {}
+        by_stream: dict[tuple[str, str], dict[str, ReplicaNumbers]] = {}
         for node in self._cluster.nodes:
             positions = node.store.value.positions if isinstance(node.store, Seen) else ()
             for position in positions:
                 by_node = by_stream.setdefault((position.account, position.stream), {})
-                by_node[node.name] = Copy(node.name, last=position.last_sequence, last_at=position.written_at)
+                by_node[node.name] = ReplicaNumbers(node.name, last=position.last_sequence, last_at=position.written_at)
         return by_stream
 
     @cached_property

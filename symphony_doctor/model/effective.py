@@ -17,7 +17,7 @@ from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.identity import Located, Token
 from symphony_doctor.model.instance import Override
 from symphony_doctor.model.server import Server
-from symphony_doctor.model.sizes import size_words
+from symphony_doctor.model.sizes import format_size
 
 SERVER_NAME: Final = "server_name"
 CLUSTER_NAME: Final = "cluster.name"
@@ -38,7 +38,7 @@ _SIZES: Final = frozenset({MAX_FILE, MAX_MEMORY, "max_payload", "max_pending"})
 _POSITIVE_NUMBER_OR_SECONDS: Final = r"[1-9][0-9]{0,18}|[0-9.]{0,9}[1-9][0-9.]{0,9}s"
 
 
-class Origin(Enum):
+class SettingOrigin(Enum):
     """The source of a running value. Each value completes the sentence "It comes from"."""
 
     FILE = "nats.config"
@@ -70,7 +70,7 @@ class EffectiveSetting(Struct, frozen=True):
 
     key: str
     value: str
-    origin: Origin
+    origin: SettingOrigin
     written: Located[str] | None = None
     """``None`` if nats.config does not set it, or was not read"""
     option: Override | None = None
@@ -96,7 +96,7 @@ class EffectiveSetting(Struct, frozen=True):
         if self.key not in _SIZES:
             return self.value or "(none)", written or "(none)"
         running_size, written_size = (
-            size_words(int(size)) if size.isdecimal() else size for size in (self.value, written)
+            format_size(int(size)) if size.isdecimal() else size for size in (self.value, written)
         )
         if self.differs and running_size == written_size:
             return self.value, written  # rounding would hide the difference
@@ -133,7 +133,7 @@ def effective_settings(node: Node) -> dict[str, EffectiveSetting]:
         if key == "port" and option is None:
             continue  # VARZ has the advertised port, if there is one, so it cannot be compared with the file
         written = written_by_key.get(key)
-        origin = Origin.COMMAND_LINE if option else _origin(node, key, value, written)
+        origin = SettingOrigin.COMMAND_LINE if option else _origin(node, key, value, written)
         settings[key] = EffectiveSetting(key, value, origin, written, option)
     return settings
 
@@ -146,7 +146,7 @@ def differing_settings(node: Node) -> list[EffectiveSetting]:
 
 def pending_settings(node: Node) -> list[EffectiveSetting]:
     """Return the settings that a server still has from a former state of its nats.config."""
-    return [setting for setting in differing_settings(node) if setting.origin is Origin.FORMER_FILE]
+    return [setting for setting in differing_settings(node) if setting.origin is SettingOrigin.FORMER_FILE]
 
 
 def file_state(node: Node) -> FileState:
@@ -164,45 +164,45 @@ def file_state(node: Node) -> FileState:
     return FileState.CHANGED if has_both_digests else FileState.NEWER
 
 
-def _origin(node: Node, key: str, value: str, written: Located[str] | None) -> Origin:
+def _origin(node: Node, key: str, value: str, written: Located[str] | None) -> SettingOrigin:
     """Return where the running ``value`` of a setting comes from, given that no visible option sets it.
 
     ``written`` is the value in nats.config; ``None`` if the file does not set it.
     """
     config = node.configured(key)
     if not isinstance(config, Seen):
-        return Origin.UNKNOWN
+        return SettingOrigin.UNKNOWN
     if key in config.value.keys_with_variables:
-        return Origin.ENVIRONMENT
+        return SettingOrigin.ENVIRONMENT
     if written is not None and written.value == value:
-        return Origin.FILE
+        return SettingOrigin.FILE
     if written is None:
         return _origin_of_unwritten_value(node, key)
     return _origin_of_differing_value(node)
 
 
-def _origin_of_unwritten_value(node: Node, key: str) -> Origin:
+def _origin_of_unwritten_value(node: Node, key: str) -> SettingOrigin:
     """Return where a running value comes from if nats.config does not set it: normally from a default.
 
     The server computes the defaults of its names and of its JetStream limits. All others are fixed for its version.
     """
     if file_state(node) is FileState.CHANGED:
-        return Origin.UNKNOWN  # the file that the server has loaded may have set it
-    return Origin.COMPUTED if key in _COMPUTED else Origin.VERSION_DEFAULT
+        return SettingOrigin.UNKNOWN  # the file that the server has loaded may have set it
+    return SettingOrigin.COMPUTED if key in _COMPUTED else SettingOrigin.VERSION_DEFAULT
 
 
-def _origin_of_differing_value(node: Node) -> Origin:
+def _origin_of_differing_value(node: Node) -> SettingOrigin:
     """Return where a running value comes from if nats.config sets another value.
 
     If the file has changed, or was written after the server loaded it, the value comes from the former file.
     """
     state = file_state(node)
     if state in {FileState.CHANGED, FileState.NEWER}:
-        return Origin.FORMER_FILE
+        return SettingOrigin.FORMER_FILE
     # If the server has started with this very file, something has overridden the value at the start. A reload proves
     # nothing, because it can accept a file without applying all of it.
     has_started_with_file = state is FileState.LOADED and not was_reloaded(node)
-    return Origin.START if has_started_with_file else Origin.UNKNOWN
+    return SettingOrigin.START if has_started_with_file else SettingOrigin.UNKNOWN
 
 
 def was_reloaded(node: Node) -> bool:

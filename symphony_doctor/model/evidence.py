@@ -7,9 +7,9 @@ from typing import Generic, Never, TypeAlias, TypeVar
 from msgspec import Struct
 
 from symphony_doctor.legacy.arguments import Version1Arguments
-from symphony_doctor.model.reason import Reason, State, sentence
+from symphony_doctor.model.reason import EvidenceState, Reason, sentence
 
-__all__ = ["NOT_ASKED", "Evidence", "EvidenceMissing", "Missing", "Reason", "Seen", "State"]
+__all__ = ["NOT_ASKED", "Evidence", "EvidenceMissing", "EvidenceState", "Missing", "Reason", "Seen"]
 
 T_co = TypeVar("T_co", covariant=True)
 
@@ -65,7 +65,7 @@ class Missing(Struct, frozen=True, metaclass=Version1Arguments):
     before the failure, as in "3 of 10 accounts".
     """
 
-    state: State
+    state: EvidenceState
     detail: str = ""
     where: str = ""
     reason: Reason | None = None
@@ -90,7 +90,7 @@ class Missing(Struct, frozen=True, metaclass=Version1Arguments):
     @property
     def is_absence(self) -> bool:
         """Tell whether the value is known not to exist, as opposed to unknown."""
-        return self.state is State.ABSENT
+        return self.state is EvidenceState.ABSENT
 
 
 Evidence: TypeAlias = Seen[T_co] | Missing

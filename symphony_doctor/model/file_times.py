@@ -31,7 +31,7 @@ def clock_offset(node: Node) -> float:
     return 0.0
 
 
-def written_by_own_clock(node: Node, file: str) -> float | None:
+def written_by_doctor_clock(node: Node, file: str) -> float | None:
     """Return when a file was last written, by the doctor's clock; ``None`` if unknown."""
     written = written_at(node, file)
     return None if written is None else written - clock_offset(node)

@@ -8,7 +8,7 @@ from typing import TypeAlias
 from msgspec import Struct
 from msgspec.structs import replace
 
-from symphony_doctor.model.blocks import Block, blocks_of
+from symphony_doctor.model.blocks import CommandBlock, blocks_of
 from symphony_doctor.model.claims import Claim
 from symphony_doctor.model.command import Command, lines_by_node, paste_lines, shell_line
 from symphony_doctor.model.evidence import Missing
@@ -183,7 +183,7 @@ class Remedy(Struct, frozen=True):
         return lines_by_node(self._rendered_commands, in_order=self.risk is not Risk.SAFE)
 
     @property
-    def blocks(self) -> tuple[Block, ...]:
+    def blocks(self) -> tuple[CommandBlock, ...]:
         """Return the commands in blocks that a person can paste whole."""
         return blocks_of(self._rendered_commands, in_order=self.risk is not Risk.SAFE)
 
@@ -201,7 +201,7 @@ def with_precondition(remedy: Remedy, *preconditions: str) -> Remedy:
     return replace(remedy, preconditions=(*preconditions, *remedy.preconditions))
 
 
-def advised(advice: str) -> Remedy:
+def remedy_from_advice(advice: str) -> Remedy:
     """Return a remedy without steps for advice in prose.
 
     The first sentence is the action. Sentences that begin with "Do not" are preconditions, and the others are notes.
@@ -216,7 +216,7 @@ def with_blocker(remedy: Remedy, blocker: Blocker) -> Remedy:
     return replace(with_precondition(remedy, *blocker.lines), blockers=(blocker, *remedy.blockers))
 
 
-def withheld(remedy: Remedy, blocker: Blocker, refused_action: str | None = None) -> Remedy:
+def without_steps(remedy: Remedy, blocker: Blocker, refused_action: str | None = None) -> Remedy:
     """Return a remedy without its steps, which neither `fix` nor a person may take yet."""
     remedy_without_steps = Remedy(remedy.title, (), condition=remedy.condition, refused_action=refused_action)
     return with_blocker(remedy_without_steps, blocker)

@@ -10,12 +10,14 @@ import math
 from collections.abc import Sequence
 
 from symphony_doctor.model.cluster import Cluster
-from symphony_doctor.model.copy_comparison import Copy
+from symphony_doctor.model.copy_comparison import ReplicaNumbers
 from symphony_doctor.model.copy_samples import server_with
 from symphony_doctor.model.server_versions import FORGETS_PURGES
 
 
-def may_have_forgotten_purge(cluster: Cluster, longer: Sequence[Copy], shorter: Sequence[Copy]) -> bool:
+def may_have_forgotten_purge(
+    cluster: Cluster, longer: Sequence[ReplicaNumbers], shorter: Sequence[ReplicaNumbers]
+) -> bool:
     """Tell whether a forgotten purge can explain that the ``longer`` replicas begin earlier than the ``shorter`` ones.
 
     Old server versions can bring purged messages back when they start after a crash. The other explanation is that the
@@ -37,13 +39,13 @@ def may_have_forgotten_purge(cluster: Cluster, longer: Sequence[Copy], shorter: 
     return shorter_running_since < first_message_at
 
 
-def _has_affected_version(cluster: Cluster, replicas: Sequence[Copy]) -> bool:
+def _has_affected_version(cluster: Cluster, replicas: Sequence[ReplicaNumbers]) -> bool:
     """Tell whether any of the replicas is on a server version that can forget a purge."""
     servers = [server_with(cluster, replica) for replica in replicas]
     return any(server is not None and server.version in FORGETS_PURGES for server in servers)
 
 
-def _earliest_start(cluster: Cluster, replicas: Sequence[Copy], if_unknown: float) -> float:
+def _earliest_start(cluster: Cluster, replicas: Sequence[ReplicaNumbers], if_unknown: float) -> float:
     """Return when the first of the replicas' servers started. An unknown server counts with the time ``if_unknown``."""
     servers = [server_with(cluster, replica) for replica in replicas]
     return min((server.started_at if server is not None else if_unknown for server in servers), default=if_unknown)

@@ -48,7 +48,7 @@ class Wrapper(StrEnum):
     PROXY = "the PROXY protocol"
 
 
-class Obstacle(Struct, frozen=True):
+class HandshakeBlocker(Struct, frozen=True):
     """A wrong or missing line that keeps a WebSocket handshake from reaching the node."""
 
     where: str
@@ -115,7 +115,7 @@ class Forwarding(Struct, frozen=True):
     title: str
     where: str
     layer: Layer
-    obstacles: Evidence[tuple[Obstacle, ...]]
+    obstacles: Evidence[tuple[HandshakeBlocker, ...]]
     needs_tls: bool = False
     wrappers: tuple[tuple[Wrapper, str], ...] = ()
     listeners: tuple[ProxyListener, ...] = ()

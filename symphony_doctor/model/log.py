@@ -284,7 +284,7 @@ class Log(Struct, frozen=True):
     started_with: StartSettings | None = None
     """``None`` if the log does not go back to the last start"""
 
-    def since(self, at: float) -> Log:
+    def since(self, at: float) -> Log:  # a released name
         """Return the digest without the events that last occurred before ``at``, in Unix seconds."""
         events = tuple(event for event in self.events if event.last_at is None or event.last_at >= at)
         if self.repeated is None:

@@ -162,7 +162,7 @@ def streams_with_rebuilt_index(logs: Evidence[tuple[Log, ...]]) -> frozenset[str
     return frozenset(names)
 
 
-def consumer_count_words(cluster: Cluster, stream: Stream) -> str:
+def describe_consumer_count(cluster: Cluster, stream: Stream) -> str:
     """Return the number of a stream's consumers, with "at least" if a server may have further ones."""
     count = stream.state.consumers if stream.state else 0
     reports = [node.jetstream for node in cluster.nodes if node.name in stream.listed_by]

@@ -41,7 +41,7 @@ class Launcher(Struct, frozen=True):
     """the user is root, and sudo is not installed"""
 
 
-class Carried(Struct, frozen=True):
+class CarriedOptions(Struct, frozen=True):
     """The options of the running command that an offered command repeats."""
 
     cluster: tuple[str, ...] = ()
@@ -59,7 +59,7 @@ class _Current:
     """The values for this process. A context variable would not reach the threads that run checks."""
 
     launcher = Launcher()
-    carried = Carried()
+    carried = CarriedOptions()
 
 
 @contextmanager
@@ -74,8 +74,8 @@ def launched_by(launcher: Launcher) -> Iterator[None]:
 
 
 @contextmanager
-def carrying(**options: object) -> Iterator[None]:
-    """Set fields of ``Carried`` until the block ends."""
+def carrying_options(**options: object) -> Iterator[None]:
+    """Set fields of ``CarriedOptions`` until the block ends."""
     before = _Current.carried
     _Current.carried = replace(_Current.carried, **options)
     try:
@@ -87,7 +87,7 @@ def carrying(**options: object) -> Iterator[None]:
 @contextmanager
 def for_another_machine() -> Iterator[None]:
     """Write commands with the plain name, and without the options of this call, until the block ends."""
-    with launched_by(Launcher()), carrying(cluster=(), journal=(), services=(), backup=(), checks=()):
+    with launched_by(Launcher()), carrying_options(cluster=(), journal=(), services=(), backup=(), checks=()):
         yield
 
 
@@ -176,7 +176,7 @@ def with_carried_options(arguments: Sequence[str]) -> tuple[str, ...]:
     return (*other_arguments, *options)
 
 
-def _options_that_select_target(command: str, carried: Carried) -> list[str]:
+def _options_that_select_target(command: str, carried: CarriedOptions) -> list[str]:
     """Return the options of the running call that make ``command`` work on the same cluster or the same backup."""
     if command in _OF_CLUSTER:
         if command == "credentials":

@@ -89,7 +89,7 @@ FAULTY = frozenset({CopyState.LAGGING, CopyState.OFFLINE, CopyState.ABSENT})
 """The states in which a copy does not protect the stream's messages."""
 
 
-class Copy(Struct, frozen=True, gc=False):
+class PlacedReplica(Struct, frozen=True, gc=False):
     """A stream's copy on a node.
 
     ``lag`` is in operations; ``heard_at`` is an offline copy's last contact (Unix time).
@@ -113,7 +113,7 @@ class Placement(Struct, frozen=True, gc=False):
     storage: str
     num_replicas: int
     has_leader: bool | None
-    copies: tuple[Copy, ...]
+    copies: tuple[PlacedReplica, ...]
     elsewhere: tuple[str, ...] = ()
     unplaced: int = 0
     is_mirror: bool = False
@@ -125,7 +125,7 @@ class Placement(Struct, frozen=True, gc=False):
 
 
 @lru_cache(maxsize=256)
-def _is_any_faulty(copies: tuple[Copy, ...]) -> bool:
+def _is_any_faulty(copies: tuple[PlacedReplica, ...]) -> bool:
     """Tell whether a copy is faulty. Cached, because thousands of streams share a few placements."""
     return any(copy.state in FAULTY for copy in copies)
 

@@ -8,7 +8,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from symphony_doctor.model.action import Step
+from symphony_doctor.model.action import ActionStep
 from symphony_doctor.model.command import Operation
 from symphony_doctor.model.finding import Causes
 
@@ -31,14 +31,14 @@ class Permit(StrEnum):
 
 
 class PlannedRestart(Struct, frozen=True):
-    """A node that ``command`` starts or restarts after the steps, unless the gate has an ``obstacle``.
+    """A node that ``command`` starts or restarts after the steps, unless the gate has an ``refusal``.
 
     Without a command the doctor cannot do it. ``findings`` need nothing but this restart.
     """
 
     node: str
     command: str
-    obstacle: str = ""
+    refusal: str = ""
     costs: tuple[str, ...] = ()
     permits: frozenset[Permit] = frozenset()
     findings: tuple[str, ...] = ()
@@ -55,7 +55,7 @@ class PlannedRestart(Struct, frozen=True):
     @property
     def is_possible(self) -> bool:
         """Tell whether the doctor can do it."""
-        return bool(self.command) and not self.obstacle
+        return bool(self.command) and not self.refusal
 
 
 class PlannedStep(Struct, frozen=True):
@@ -65,13 +65,13 @@ class PlannedStep(Struct, frozen=True):
     finding: str
     code: str
     problem: str
-    step: Step
+    step: ActionStep
     cause: str | None = None
     difference: tuple[str, ...] = ()
     """the lines that show how derived files change"""
 
 
-class DeclinedStep(Struct, frozen=True):
+class RefusedStep(Struct, frozen=True):
     """A finding that an action could repair, and the reason why the plan omits it."""
 
     finding: str
@@ -82,15 +82,15 @@ class DeclinedStep(Struct, frozen=True):
     causes: Causes = frozenset()
 
 
-class Plan(Struct, frozen=True):
+class RepairPlan(Struct, frozen=True):
     """The steps of a repair in order: root causes first, then by ascending risk."""
 
     id: str
     steps: tuple[PlannedStep, ...]
-    declined: tuple[DeclinedStep, ...]
+    refused_steps: tuple[RefusedStep, ...]
 
 
-class Verdict(StrEnum):
+class StepVerdict(StrEnum):
     """Result of a repair step, as verified afterwards."""
 
     DONE = "done"
@@ -108,19 +108,25 @@ class Verdict(StrEnum):
     @property
     def is_made(self) -> bool:
         """Tell whether the step made a change that is still in effect."""
-        return self in {Verdict.FIXED, Verdict.WRITTEN, Verdict.NOT_FIXED, Verdict.WORSE}
+        return self in {StepVerdict.FIXED, StepVerdict.WRITTEN, StepVerdict.NOT_FIXED, StepVerdict.WORSE}
 
     @property
     def is_failure(self) -> bool:
         """Tell whether the step was not made, or did not help."""
-        return self in {Verdict.FAILED, Verdict.REFUSED, Verdict.NOT_FIXED, Verdict.WORSE, Verdict.ROLLED_BACK}
+        return self in {
+            StepVerdict.FAILED,
+            StepVerdict.REFUSED,
+            StepVerdict.NOT_FIXED,
+            StepVerdict.WORSE,
+            StepVerdict.ROLLED_BACK,
+        }
 
 
-class Outcome(Struct, frozen=True):
+class StepOutcome(Struct, frozen=True):
     """A step, its verdict and a sentence on it. ``differences`` are the ledger's differences that remain."""
 
     planned: PlannedStep
-    verdict: Verdict
+    verdict: StepVerdict
     words: str
     differences: tuple[str, ...] = ()
     is_outdated: bool = False

@@ -7,13 +7,13 @@ from msgspec import Struct
 from symphony_doctor.model.steps import AnyStep, ChangeOwner
 
 
-class Part(Struct, frozen=True):
+class RebuildPart(Struct, frozen=True):
     """The changes that a rebuild makes to the files, or to the data, of a stopped node. Without steps it makes none."""
 
     names: tuple[str, ...] = ()
     """the things that are rebuilt, for the title: ``nats.config``, ``the store``"""
     steps: tuple[AnyStep, ...] = ()
-    obstacle: str = ""
+    refusal: str = ""
     """why the node must not be rebuilt now, as a sentence without a full stop"""
     loss: str = ""
     """what the cluster no longer has afterwards, as a sentence without a full stop; it needs a typed confirmation"""

@@ -13,8 +13,8 @@ from functools import cached_property
 from msgspec import Struct
 
 from symphony_doctor.model.cluster import Cluster
-from symphony_doctor.model.copy_comparison import Comparison, Copy, Relation
-from symphony_doctor.model.copy_samples import CopySamples
+from symphony_doctor.model.copy_comparison import ReplicaComparison, ReplicaNumbers, ReplicaRelation
+from symphony_doctor.model.copy_samples import ReplicaSamples
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.jetstream import Replica, Stream, StreamState
 
@@ -29,7 +29,7 @@ class Shortfall(Struct, frozen=True):
     messages: int
 
 
-class Group(Struct, frozen=True):
+class ReplicaGroup(Struct, frozen=True):
     """The replicas of a stream, by server name. The quorum is computed from ``size``.
 
     ``doubtful`` replicas were behind in the only sample, but the leader reports them as current. ``unseen`` replicas
@@ -49,9 +49,9 @@ class ReplicaSync:
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
-        self._samples = CopySamples(cluster)
+        self._samples = ReplicaSamples(cluster)
 
-    def group(self, stream: Stream, stopping: Collection[str]) -> Group | None:
+    def group(self, stream: Stream, stopping: Collection[str]) -> ReplicaGroup | None:
         """Return the replicas of a stream, and which of them are in sync; ``None`` if no leader reports the stream.
 
         A replica is in sync if it follows the leader and lacks no message. ``stopping`` are the servers that are
@@ -61,10 +61,10 @@ class ReplicaSync:
             return None
         if stream.config.num_replicas == 1 and not stream.state.replicas:
             only_server = frozenset((stream.state.leader,))
-            return Group(size=1, members=only_server, in_sync=only_server)
+            return ReplicaGroup(size=1, members=only_server, in_sync=only_server)
         return self._replicated_group(stream, stream.state, stopping)
 
-    def _replicated_group(self, stream: Stream, state: StreamState, stopping: Collection[str]) -> Group:
+    def _replicated_group(self, stream: Stream, state: StreamState, stopping: Collection[str]) -> ReplicaGroup:
         """Return the members of a replicated stream, and which are in sync. ``state`` is what its leader reports.
 
         A member is in sync if it follows the leader and lacks no message, including the messages that only the
@@ -86,7 +86,7 @@ class ReplicaSync:
         doubtful = following & missing_counts.keys() if states_before is None else set()
         # a leader that has just started lists no followers, but the stream still needs a quorum of its replicas
         stops_lone_leader = not followers and not members.isdisjoint(stopping)
-        return Group(
+        return ReplicaGroup(
             size=stream.config.num_replicas if stops_lone_leader else len(members),
             members=members,
             in_sync=frozenset(following - missing_counts.keys()),
@@ -113,7 +113,9 @@ class ReplicaSync:
             return {}  # all replicas have the same numbers, as nearly always
         comparison = self._samples.comparison(stream)
         reported_replicas = self._reported_replicas(stream, members, comparison)
-        empty_replicas = {server: Copy(server, last=0, last_at=0.0, messages=0) for server in servers_without_stream}
+        empty_replicas = {
+            server: ReplicaNumbers(server, last=0, last_at=0.0, messages=0) for server in servers_without_stream
+        }
         replicas = reported_replicas | empty_replicas
         newest = max(replicas.values(), key=lambda replica: replica.last)
         # a replica can lack messages that only a stopping server has, or be behind the newest replica. If both are
@@ -124,7 +126,9 @@ class ReplicaSync:
                 missing_counts[server] = lag
         return missing_counts
 
-    def _reported_replicas(self, stream: Stream, members: frozenset[str], comparison: Comparison) -> dict[str, Copy]:
+    def _reported_replicas(
+        self, stream: Stream, members: frozenset[str], comparison: ReplicaComparison
+    ) -> dict[str, ReplicaNumbers]:
         """Return by server name the replica of each of the ``members`` whose server has reported the stream."""
         replicas = {}
         for node, _state in self._samples.reported(stream.account, stream.name):
@@ -185,7 +189,7 @@ def _is_reported_current(server_name: str, states: _States) -> bool:
 
 
 def _messages_only_on_stopping(
-    comparison: Comparison, replicas: Mapping[str, Copy], stopping: Collection[str]
+    comparison: ReplicaComparison, replicas: Mapping[str, ReplicaNumbers], stopping: Collection[str]
 ) -> dict[str, int]:
     """Return by server how many messages each remaining replica lacks, if all lack some that a stopping replica has.
 
@@ -193,7 +197,7 @@ def _messages_only_on_stopping(
     """
     counts = {server: replica.messages or 0 for server, replica in replicas.items()}
     stopping_servers = [server for server in replicas if server in stopping]
-    if not stopping_servers or comparison.removals.is_consumed:
+    if not stopping_servers or comparison.removals.acks_remove_messages:
         return {}
     fullest = max(stopping_servers, key=counts.__getitem__)
     risky_relations = _relations_that_risk_loss(comparison, replicas.values())
@@ -205,11 +209,13 @@ def _messages_only_on_stopping(
     return missing_counts
 
 
-def _relations_that_risk_loss(comparison: Comparison, replicas: Collection[Copy]) -> set[Relation]:
+def _relations_that_risk_loss(
+    comparison: ReplicaComparison, replicas: Collection[ReplicaNumbers]
+) -> set[ReplicaRelation]:
     """Return the results of comparing two replicas that must be taken to mean that the first one lacks messages.
 
     While clients write, the counts of messages differ by chance, because the servers respond at different moments.
     So if two samples show such writes, only a proven lack counts. Otherwise any difference counts, to be safe.
     """
     is_being_written = comparison.before is not None and not comparison.is_at_rest(*replicas)
-    return {Relation.LACKING} if is_being_written else set(Relation) - {Relation.SAME}
+    return {ReplicaRelation.LACKING} if is_being_written else set(ReplicaRelation) - {ReplicaRelation.SAME}

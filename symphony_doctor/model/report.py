@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.model.access import UsedAccess
 from symphony_doctor.model.command import Command
-from symphony_doctor.model.evidence import Reason, State
+from symphony_doctor.model.evidence import EvidenceState, Reason
 from symphony_doctor.model.finding import CommandHost, Finding, Gap, Remedy, Severity
 from symphony_doctor.model.judging import Mute
 from symphony_doctor.model.lookup import by_key
@@ -19,7 +19,7 @@ from symphony_doctor.model.steps import Doctor
 from symphony_doctor.model.traits import DEFAULT_TRAITS, Traits
 
 
-class Status(StrEnum):
+class CheckStatus(StrEnum):
     """The outcome of one check. If several apply, the order of precedence is crashed, failed, skipped, passed."""
 
     PASSED = "passed"
@@ -33,7 +33,7 @@ class CheckResult(Struct, frozen=True):
 
     code: str
     name: str
-    status: Status
+    status: CheckStatus
     reason: str
     duration_ms: float
     origin: str
@@ -347,7 +347,7 @@ class Report(Struct, frozen=True):
         """Return the number of findings of that severity, explained ones included."""
         return sum(finding.severity is severity for finding in self.findings)
 
-    def results_of(self, status: Status) -> tuple[CheckResult, ...]:
+    def results_of(self, status: CheckStatus) -> tuple[CheckResult, ...]:
         """Return the results with that status."""
         return tuple(result for result in self.results if result.status is status)
 
@@ -355,12 +355,16 @@ class Report(Struct, frozen=True):
 def _proves_nothing(result: CheckResult) -> bool:
     """Tell whether a check was skipped. For a check of version 1 of the API, a pass on some nodes is enough."""
     has_passed_in_part = result.is_version_1 and bool(result.passed_on)
-    return result.status is Status.SKIPPED and not has_passed_in_part
+    return result.status is CheckStatus.SKIPPED and not has_passed_in_part
 
 
 def _lacks_more_than_log(result: CheckResult) -> bool:
     """Tell whether a check lacks requested evidence other than a log that has timed out."""
-    reasons = {gap.missing.reason for gap in result.gaps if gap.missing.state not in {State.NOT_ASKED, State.ABSENT}}
+    reasons = {
+        gap.missing.reason
+        for gap in result.gaps
+        if gap.missing.state not in {EvidenceState.NOT_ASKED, EvidenceState.ABSENT}
+    }
     return result.unproven and reasons != {Reason.LOG_TIMED_OUT}
 
 

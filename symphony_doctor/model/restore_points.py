@@ -50,7 +50,7 @@ class RestorePoint(Struct, frozen=True):
         return self.path.endswith(COMPARED_SUFFIX)
 
 
-def witness_of(restore_point: str) -> str:
+def marker_file_name(restore_point: str) -> str:
     """Return the name of the empty marker file for a restore point with this path.
 
     The live directory of each stream in the restore point has this file until the two are compared. A server can

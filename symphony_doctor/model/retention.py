@@ -12,7 +12,7 @@ from symphony_doctor.model.timing import NANOSECONDS
 SIZE_LIMITS: Final = ("max_msgs", "max_bytes", "max_msgs_per_subject")
 LIMITS: Final = ("max_age", *SIZE_LIMITS)
 
-LASTING_THRESHOLD: Final = 3600 * NANOSECONDS
+MIN_DURABLE_THRESHOLD: Final = 3600 * NANOSECONDS
 """Smallest inactive threshold at which a client expects its consumer to survive a pause."""
 
 _MAX_DIGITS: Final = 19
@@ -68,7 +68,7 @@ def consumer_replicas(consumer: Consumer, stream: StreamConfig) -> int:
     return consumer.num_replicas or 1 + len(consumer.followers)
 
 
-def is_lasting(config: Mapping[str, Any]) -> bool:
+def has_durable_position(config: Mapping[str, Any]) -> bool:
     """Tell whether a consumer's position must outlast its client, by its configuration from the JetStream API."""
     return outlasts_client(
         config.get("durable_name", ""), config.get("ack_policy", "none"), config.get("inactive_threshold", 0)
@@ -77,7 +77,7 @@ def is_lasting(config: Mapping[str, Any]) -> bool:
 
 def outlasts_client(durable_name: str, ack_policy: str, inactive_threshold: int) -> bool:
     """Tell whether a client can expect the position of a consumer to stay. The threshold is in nanoseconds."""
-    return bool(durable_name) or (ack_policy != "none" and inactive_threshold >= LASTING_THRESHOLD)
+    return bool(durable_name) or (ack_policy != "none" and inactive_threshold >= MIN_DURABLE_THRESHOLD)
 
 
 def refuses_when_full(config: StreamConfig) -> bool:

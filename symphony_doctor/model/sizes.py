@@ -5,7 +5,7 @@ from __future__ import annotations
 UNITS = (("TB", 2**40), ("GB", 2**30), ("MB", 2**20), ("KB", 2**10))
 
 
-def size_words(size: int, *, is_short: bool = False) -> str:
+def format_size(size: int, *, is_short: bool = False) -> str:
     """Format a number of bytes in the largest unit that fits, such as ``256 MB``. The units are powers of 1024."""
     for unit, factor in UNITS:
         if abs(size) >= factor:

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from symphony_doctor.model.command import Command, Discard, Operation, SettingChange
 
 
-class Aside(Struct, frozen=True, tag=True):
+class BackupLocation(Struct, frozen=True, tag="Aside"):  # the tag is in journals and reports
     """A backup path that no earlier repair has used: ``BASE.before-SUFFIX``, followed by ``below``.
 
     The suffix is the time of the report in a printed remedy, and the id of the step in ``fix``.
@@ -36,7 +36,7 @@ class Unit(Struct, frozen=True, tag=True):
     """An argument that is the name of the node's systemd unit."""
 
 
-Argument: TypeAlias = str | NodePath | Aside | Unit
+Argument: TypeAlias = str | NodePath | BackupLocation | Unit
 
 
 class Goal(Enum):
@@ -124,13 +124,13 @@ class Move(RemedyStep, frozen=True):
     """Rename a file or a directory. It fails if ``target`` is a directory that is not empty."""
 
     path: str
-    target: str | Aside
+    target: str | BackupLocation
 
 
 class MoveAside(Move, frozen=True):
     """Take a file or a directory out of use, and keep it under a new name."""
 
-    target: Aside
+    target: BackupLocation
 
 
 class MoveTorn(RemedyStep, frozen=True):
@@ -141,7 +141,7 @@ class MoveTorn(RemedyStep, frozen=True):
 
     store: str
     parts: tuple[str, ...]
-    target: Aside
+    target: BackupLocation
 
 
 class ChangeOwner(RemedyStep, frozen=True):
@@ -164,9 +164,9 @@ class CopyFiles(RemedyStep, frozen=True):
     With ``members``, only these directories below ``path`` are copied, into a target that exists.
     """
 
-    path: str | Aside
+    path: str | BackupLocation
     to: str
-    target: str | Aside
+    target: str | BackupLocation
     members: tuple[str, ...] = ()
 
 
@@ -254,7 +254,7 @@ class Nats(RemedyStep, frozen=True):
     """the address of the only server that can answer"""
     feed: tuple[str, ...] = ()
     """a program whose output is the input"""
-    input: str | Aside | None = None
+    input: str | BackupLocation | None = None
     """the file that the first program reads"""
     pipe: tuple[str, ...] = ()
     removes: str | None = None

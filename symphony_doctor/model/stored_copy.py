@@ -10,7 +10,7 @@ from msgspec import Struct
 from symphony_doctor.model.evidence import Missing
 from symphony_doctor.model.jetstream import own_name
 
-LARGEST_BLOCK: Final = 48 * 1024 * 1024
+MAX_BLOCK_BYTES: Final = 48 * 1024 * 1024
 """Bytes of a block. It has 8 MB at most, unless one message is larger; the server refuses a record above 32 MiB."""
 
 

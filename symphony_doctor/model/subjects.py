@@ -53,7 +53,7 @@ def selects_all(filters: Sequence[str], subjects: Sequence[str] | None) -> bool:
     return True
 
 
-def texts(config: StreamConfig, pattern: str) -> tuple[str, ...]:
+def setting_values(config: StreamConfig, pattern: str) -> tuple[str, ...]:
     """Return the values of those settings of a stream whose whole path matches a regular expression."""
     path_pattern = re.compile(pattern)
     return tuple(_text(value) for path, value in config.shown.items() if path_pattern.fullmatch(path))
@@ -61,7 +61,7 @@ def texts(config: StreamConfig, pattern: str) -> tuple[str, ...]:
 
 def own_subjects(config: StreamConfig) -> tuple[str, ...]:
     """Return the subjects on which a stream takes messages from publishers."""
-    return texts(config, r"subjects\.\d+")
+    return setting_values(config, r"subjects\.\d+")
 
 
 def stored_subjects(config: StreamConfig) -> tuple[str, ...] | None:
@@ -69,10 +69,10 @@ def stored_subjects(config: StreamConfig) -> tuple[str, ...] | None:
     subjects = own_subjects(config)
     if config.mirror is not None or config.sources or not subjects:
         return None
-    transform_destinations = texts(config, r"subject_transform\.dest")
+    transform_destinations = setting_values(config, r"subject_transform\.dest")
     if not transform_destinations:
         return subjects
-    transform_sources = texts(config, r"subject_transform\.src")
+    transform_sources = setting_values(config, r"subject_transform\.src")
     untransformed = [subject for subject in subjects if not selects_all(transform_sources, (subject,))]
     return (*untransformed, *map(_pattern_of_destination, transform_destinations))
 

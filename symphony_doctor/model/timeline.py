@@ -45,7 +45,7 @@ UNPLANNED: Final = frozenset(
 DOWN: Final = UNPLANNED | {EventKind.STOPPED, EventKind.LEFT}
 
 
-class Event(Struct, frozen=True):
+class TimelineEvent(Struct, frozen=True):
     """Something that happened on a node; a repair has none. With ``is_estimated``, no line states the time."""
 
     at: float
@@ -61,7 +61,7 @@ class Absence(Struct, frozen=True):
     With ``is_open``, its end is not in the logs. Without ``is_whole``, only some of the node's streams were affected.
     """
 
-    cause: Event
+    cause: TimelineEvent
     until: float
     is_open: bool = False
     is_whole: bool = True
@@ -77,7 +77,7 @@ class Absence(Struct, frozen=True):
         return self.cause.node
 
 
-class Scope(StrEnum):
+class OutageScope(StrEnum):
     """The writes that failed: all, those to some streams, or those through one node while the others are unknown."""
 
     ALL = "all"
@@ -90,7 +90,7 @@ class Outage(Struct, frozen=True):
 
     at: float
     until: float
-    scope: Scope
+    scope: OutageScope
     node: str = ""
     is_open: bool = False
 
@@ -99,12 +99,12 @@ class Episode(Struct, frozen=True):
     """Events that overlap or follow each other closely, by time."""
 
     until: float
-    events: tuple[Event, ...]
+    events: tuple[TimelineEvent, ...]
     absences: tuple[Absence, ...] = ()
     outages: tuple[Outage, ...] = ()
 
     @property
-    def first(self) -> Event:
+    def first(self) -> TimelineEvent:
         """Return the first event."""
         return self.events[0]
 
@@ -129,7 +129,7 @@ class Episode(Struct, frozen=True):
         is_planned = all(absence.cause.kind is EventKind.STOPPED and not absence.is_open for absence in self.absences)
         return is_planned and not self.outages and len({absence.node for absence in self.absences}) > 1
 
-    def seconds_of(self, scope: Scope) -> float:
+    def seconds_of(self, scope: OutageScope) -> float:
         """Return the length of its outages of one scope."""
         return sum(outage.until - outage.at for outage in self.outages if outage.scope is scope)
 

@@ -24,9 +24,9 @@ SOURCE_HEARTBEAT: Final = 1.0
 """Between two heartbeats from the origin of a mirror or source (stream.go, sourceHealthHB)."""
 SOURCE_STALLED: Final = 10.0
 """Without contact, until a stream reconnects to its origin (stream.go, sourceHealthCheckInterval)."""
-INTEREST_SWEEP: Final = 150.0
+INTEREST_CLEANUP: Final = 150.0
 """At most between two removals of acknowledged messages (stream.go, checkInterestStateT and its jitter)."""
-ORPHAN_SWEEP: Final = 30.0
+ORPHAN_CLEANUP: Final = 30.0
 """Until a started server deletes streams that the meta group does not know (jetstream_cluster.go, checkForOrphans)."""
 USAGE_UPDATE: Final = 1.5
 """Between two reports of an account's usage to the other servers (jetstream.go, usageTick)."""

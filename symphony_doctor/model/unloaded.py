@@ -39,7 +39,7 @@ def unloaded_streams(node: Node) -> frozenset[tuple[str, str]]:
     return frozenset(missed.difference((state.account, state.config.name) for state in reported_streams(node)))
 
 
-def unloaded_copies(nodes: Iterable[Node]) -> dict[tuple[str, str], list[str]]:
+def unloaded_replicas(nodes: Iterable[Node]) -> dict[tuple[str, str], list[str]]:
     """Return for each stream the names of the nodes that have not loaded it."""
     nodes_by_stream: dict[tuple[str, str], list[str]] = {}
     for node in nodes:
@@ -60,7 +60,7 @@ def unloaded_reservations(node: Node) -> int:
     return reserved_bytes
 
 
-def reloadable_copies(cluster: Cluster) -> dict[tuple[str, str], frozenset[str]]:
+def reloadable_replicas(cluster: Cluster) -> dict[tuple[str, str], frozenset[str]]:
     """Return for each stream with unloaded replicas the nodes that can load theirs without the loss of a message.
 
     A server that fails to load a stream can delete its Raft log. Without a leader, the next election then ignores which
@@ -69,7 +69,7 @@ def reloadable_copies(cluster: Cluster) -> dict[tuple[str, str], frozenset[str]]
     An unloaded replica is on a node's disk, but its server has not loaded it.
     """
     reloadable = {}
-    for stream_key, unloaded_nodes in unloaded_copies(cluster.nodes).items():
+    for stream_key, unloaded_nodes in unloaded_replicas(cluster.nodes).items():
         stream = cluster.stream(*stream_key)
         if stream is None:
             continue

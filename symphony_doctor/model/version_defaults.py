@@ -17,7 +17,7 @@ from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.effective import DEFAULT_MAX_CONSUMERS
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.jetstream import Stream
-from symphony_doctor.model.lookup import account_name, consumer_count_words, logged_errors
+from symphony_doctor.model.lookup import account_name, describe_consumer_count, logged_errors
 from symphony_doctor.model.server_versions import DEFAULT_CONSUMER_LIMIT, STRICT_REQUESTS, Versions
 from symphony_doctor.model.words import first_few
 
@@ -68,7 +68,7 @@ def _streams_with_many_consumers(cluster: Cluster) -> Iterator[str]:
     for stream in cluster.streams:
         if stream.state and stream.state.consumers >= CONSUMERS_PER_STREAM and not has_consumer_limit(cluster, stream):
             account = stream.account_name or stream.account
-            yield f"stream {stream.name} of account {account} ({consumer_count_words(cluster, stream)} consumers)"
+            yield f"stream {stream.name} of account {account} ({describe_consumer_count(cluster, stream)} consumers)"
 
 
 def _accounts_with_unknown_fields(cluster: Cluster) -> Iterator[str]:

@@ -10,7 +10,7 @@ from symphony_doctor.operations.shell import NodeShell
 from symphony_doctor.scripts import script
 
 
-class Marker(Struct, frozen=True):
+class CopyMarker(Struct, frozen=True):
     """The marker in the ``store_dir`` of a node, as a procedure records it for its undo."""
 
     node: str
@@ -26,7 +26,7 @@ class Marker(Struct, frozen=True):
         return f"{self.store_dir}/{UNFINISHED_COPY}"
 
 
-async def prepare(shell: NodeShell, store_dir: str, replaced_store: str) -> Marker:
+async def prepare(shell: NodeShell, store_dir: str, replaced_store: str) -> CopyMarker:
     """Return the marker for a new copy of a store, without writing it.
 
     ``replaced_store`` is the path of the node's former store if streams must come back from it. If the marker of an
@@ -38,14 +38,14 @@ async def prepare(shell: NodeShell, store_dir: str, replaced_store: str) -> Mark
     earlier_store = output.removeprefix(b"marked:").decode("utf-8", "replace")
     if earlier_store.startswith("/") and await shell.exists(earlier_store):
         replaced_store = earlier_store
-    return Marker(shell.name, store_dir, replaced_store, is_inherited=bool(output))
+    return CopyMarker(shell.name, store_dir, replaced_store, is_inherited=bool(output))
 
 
-async def write(shell: NodeShell, marker: Marker, kept: str = "") -> None:
+async def write(shell: NodeShell, marker: CopyMarker, kept: str = "") -> None:
     """Write a marker, and create its store_dir if needed. An earlier marker moves to the path ``kept``, if given."""
     await files.write(shell, marker.path, marker.replaced_store.encode(), kept)
 
 
-async def remove(shell: NodeShell, marker: Marker, kept: str = "") -> None:
+async def remove(shell: NodeShell, marker: CopyMarker, kept: str = "") -> None:
     """Remove a marker, if it exists. If the backup path ``kept`` is given, the marker stays there."""
     await files.remove(shell, marker.path, kept)

@@ -161,21 +161,21 @@ async def remove(shell: NodeShell, path: str, kept: str = "") -> None:
     await _run_script(shell, "remove_file", path, what=what)
 
 
-async def move(shell: NodeShell, path: str, target: str, *, is_aside: bool = False) -> None:
+async def move(shell: NodeShell, path: str, target: str, *, is_moved: bool = False) -> None:
     """Move a file or a directory; to another file system by a checked copy. A link or a mount point stays."""
-    commands = await move_commands(shell, path, target, is_aside=is_aside)
+    commands = await move_commands(shell, path, target, is_moved=is_moved)
     await _run_commands(shell, commands, f"move {path}")
 
 
-async def move_commands(shell: NodeShell, path: str, target: str, *, is_aside: bool) -> tuple[FileCommand, ...]:
+async def move_commands(shell: NodeShell, path: str, target: str, *, is_moved: bool) -> tuple[FileCommand, ...]:
     """Return the commands of a ``move``, without running them.
 
-    ``is_aside`` means that ``target`` is a backup, which a printed step expects on the same file system.
+    ``is_moved`` means that ``target`` is a backup, which a printed step expects on the same file system.
     """
     situation = await _inspect_move(shell, path, target)
     if situation == _LINK_OR_MOUNT_POINT:
         return fixed_directories.move(path, target)
-    is_on_one_disk = is_aside and situation != _OTHER_FILE_SYSTEM
+    is_on_one_disk = is_moved and situation != _OTHER_FILE_SYSTEM
     return file_commands.move(path, target, is_on_one_disk=is_on_one_disk)
 
 
@@ -186,7 +186,7 @@ async def move_existing(shell: NodeShell, directory: str, target: str, parts: Se
         await _run_command(shell, command, f"move the torn parts of {directory}")
 
 
-async def put_aside(shell: NodeShell, path: str, kept: str) -> str:
+async def move_to_backup(shell: NodeShell, path: str, kept: str) -> str:
     """Move a directory to ``kept``, unless it is absent or ``kept`` exists. Refuse a mount point.
 
     Return a message with the new location of the content, or an empty string if there is no content.

@@ -15,7 +15,7 @@ _MEASURE: Final = 'for path; do du -skL "$path" 2>/dev/null | head -n 1 | cut -f
 """Prints the size of each path that exists. Files of a running server can vanish meanwhile, which is not an error."""
 
 
-class Place(Struct, frozen=True):
+class PathLocation(Struct, frozen=True):
     """The real location of a path, which need not exist yet. ``device`` identifies its file system on its host."""
 
     real_path: str
@@ -30,7 +30,7 @@ class Place(Struct, frozen=True):
     free_bytes: int
 
 
-async def locate(shell: NodeShell, path: str) -> Place:
+async def locate(shell: NodeShell, path: str) -> PathLocation:
     """Find where a full path on a node really is, whether it can be replaced, and how much space is free there.
 
     Raises ``NodeFailed``.
@@ -40,7 +40,7 @@ async def locate(shell: NodeShell, path: str) -> Place:
         fields = output.decode(errors="replace").split("\0")
         real_path, broken_link, unwritable, unsafe_link, mount_point, device, blocks, block_bytes, _ = fields
         free_bytes = int(blocks) * int(block_bytes)
-        return Place(real_path, broken_link, unwritable, unsafe_link, bool(mount_point), device, free_bytes)
+        return PathLocation(real_path, broken_link, unwritable, unsafe_link, bool(mount_point), device, free_bytes)
     except ValueError:
         raise shell.failure(f"cannot find the free space of {path}") from None
 

@@ -16,7 +16,7 @@ from symphony_doctor.model.restore_points import (
     PARTIAL_SUFFIX,
     POINT_PREFIX,
     KeptStream,
-    witness_of,
+    marker_file_name,
 )
 from symphony_doctor.model.retention import inherits_replicas
 from symphony_doctor.model.timing import NANOSECONDS
@@ -136,7 +136,7 @@ def _add_line(stream: StreamFiles, path: str, fields: re.Match[str]) -> None:
     elif fields["mode"].startswith("d"):
         if path:
             stream.directories.append(path)
-    elif posixpath.basename(path).startswith(witness_of(POINT_PREFIX)):
+    elif posixpath.basename(path).startswith(marker_file_name(POINT_PREFIX)):
         stream.marker_files.add(path)
     elif path and fields["mode"].startswith("-"):
         stream.files[path] = FileStamp(int(fields["size"]), int(fields["changed_at"]))
@@ -157,7 +157,7 @@ async def keep(shell: NodeShell, store: str, point: str, streams: Mapping[Stream
     persistent
     consumers get an empty marker file, whose absence later shows that the server has deleted them.
     """
-    marker_name = witness_of(point)
+    marker_name = marker_file_name(point)
     # the script reads one instruction on each line; "witness" makes it create a marker file
     lines = []
     for account in dict.fromkeys(key.account for key in streams):
@@ -194,7 +194,7 @@ async def conclude(shell: NodeShell, store: str, point: str, streams: Collection
     if any(stream.is_lost for stream in streams):
         await discard(shell, point, (stream for stream in streams if not stream.is_lost))
         new_path = point + COMPARED_SUFFIX
-    arguments = (store, point, witness_of(point), new_path)
+    arguments = (store, point, marker_file_name(point), new_path)
     await shell.run(script("conclude_point"), *arguments, what=f"tidy {point}", seconds=_TIMEOUT_SECONDS)
 
 

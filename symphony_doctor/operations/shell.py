@@ -30,7 +30,7 @@ from symphony_doctor.sources.discovery.docker import DockerVolumes, docker_of
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.remote.container_host import ContainerHost, harmless_line
 from symphony_doctor.sources.remote.host import SshHost
-from symphony_doctor.sources.remote.remote_sudo import remote_command, remote_input, sudo_obstacle, unlock_sudo
+from symphony_doctor.sources.remote.remote_sudo import describe_sudo_failure, remote_command, remote_input, unlock_sudo
 from symphony_doctor.sources.remote.ssh_client import log_in, ssh_command, ssh_environment
 from symphony_doctor.sources.sudo_password import requires_password
 from symphony_doctor.steps.containers import (
@@ -446,7 +446,7 @@ class NodeShell(Struct, frozen=True):
         detail = harmless_line(re.sub(r"/proc/self/fd/\d/", "", output.decode("utf-8", "replace")))
         host = self.place.host
         if isinstance(host, SshHost) and host.sudo and requires_password(detail):
-            detail = sudo_obstacle(host, detail)
+            detail = describe_sudo_failure(host, detail)
         message = f"{self.name}: {summary}"
         if detail:
             message += f": {detail}"

@@ -91,7 +91,7 @@ def subjects(bucket: str) -> tuple[str, ...]:
     return (*(_API + request for request in requests), f"{_API}DIRECT.GET.KV_{bucket}.>", f"$KV.{bucket}.>")
 
 
-class Bucket:
+class TemporaryBucket:
     """One temporary bucket. ``result`` is always current, also after an interrupt."""
 
     def __init__(self, name: str, replicas: int) -> None:

@@ -12,9 +12,9 @@ from typing import Final
 from msgspec.structs import replace
 
 from symphony_doctor.formats.nats.addresses import route_address
-from symphony_doctor.model.client_path import Endpoint, PathSource, Protocol, Stage
+from symphony_doctor.model.client_path import ClientEndpoint, PathSource, Protocol, Stage
 from symphony_doctor.model.cluster import Cluster, Node
-from symphony_doctor.model.evidence import Missing, Reason, Seen, State
+from symphony_doctor.model.evidence import EvidenceState, Missing, Reason, Seen
 from symphony_doctor.model.names import format_address
 from symphony_doctor.model.probe import ProbeClient, ProbeStep
 from symphony_doctor.model.server import Greeting
@@ -28,10 +28,10 @@ from symphony_doctor.sources.host.proxy_processes import served_here
 from symphony_doctor.sources.kubernetes.port_forward import forward_ports
 from symphony_doctor.sources.nats.connection import wait_for_turn
 from symphony_doctor.sources.nats.credentials import Credentials, Tls
-from symphony_doctor.sources.nats.finder import brief
+from symphony_doctor.sources.nats.finder import timeout_for_guess
 from symphony_doctor.sources.nats.info import greet
 from symphony_doctor.sources.observation import Address
-from symphony_doctor.sources.path_targets import Target, find_targets
+from symphony_doctor.sources.path_targets import ClientTarget, find_targets
 from symphony_doctor.sources.remote.container_host import ContainerHost
 from symphony_doctor.sources.tls_context import UNKNOWN_ISSUER
 
@@ -39,7 +39,7 @@ _NAME_MISMATCH_CODES: Final = frozenset({62, 64})
 _MAX_ADVERTISED: Final = 64
 
 
-def public_addresses(cluster: Cluster, urls: Sequence[Endpoint]) -> list[Target]:
+def public_addresses(cluster: Cluster, urls: Sequence[ClientEndpoint]) -> list[ClientTarget]:
     """Return the public NATS and WebSocket addresses that a diagnosis tries."""
     balancers = cluster.load_balancers.value if isinstance(cluster.load_balancers, Seen) else ()
     targets = find_targets(cluster, urls, AddressMap(), served_here(balancers))
@@ -51,7 +51,7 @@ def public_addresses(cluster: Cluster, urls: Sequence[Endpoint]) -> list[Target]
     ]
 
 
-async def further_servers(cluster: Cluster, urls: Sequence[Endpoint], tls: Tls, seconds: float) -> list[Address]:
+async def further_servers(cluster: Cluster, urls: Sequence[ClientEndpoint], tls: Tls, seconds: float) -> list[Address]:
     """Return an address of each server of the cluster that the greetings advertise, and the diagnosis has not found.
 
     This is for an API key, which cannot ask for the other servers. Nothing is searched if routes or a nats.config were
@@ -63,11 +63,13 @@ async def further_servers(cluster: Cluster, urls: Sequence[Endpoint], tls: Tls, 
     # the advertised addresses that belong to no known node. They are only guesses, and so get a short timeout
     hosts_and_ports = map(route_address, _unassigned_urls(cluster, first_greetings))
     advertised = [Address(*host_and_port) for host_and_port in hosts_and_ports if host_and_port is not None]
-    further_greetings = await _read_greetings(advertised[:_MAX_ADVERTISED], tls, brief(seconds))
+    further_greetings = await _read_greetings(advertised[:_MAX_ADVERTISED], tls, timeout_for_guess(seconds))
     return _addresses_of_new_servers(cluster, further_greetings, {greeting.cluster for greeting in first_greetings})
 
 
-async def _first_greetings(cluster: Cluster, urls: Sequence[Endpoint], tls: Tls, seconds: float) -> list[Greeting]:
+async def _first_greetings(
+    cluster: Cluster, urls: Sequence[ClientEndpoint], tls: Tls, seconds: float
+) -> list[Greeting]:
     """Return the greetings of the known nodes. If no node is known, read those at the NATS addresses in ``urls``."""
     if cluster.nodes:
         return _node_greetings(cluster)
@@ -171,15 +173,15 @@ class Logins:
                 return await self._log_in(ProbeClient(node.name, node=node.name), channel, connect_seconds)
         return ProbeClient(node.name, login=failed_login), None
 
-    async def to_public(self, target: Target) -> tuple[ProbeClient, Client | None]:
+    async def to_public(self, target: ClientTarget) -> tuple[ProbeClient, Client | None]:
         """Log in at a public address, which can lead to any node. Return the result, and the client or ``None``.
 
         An address from a proxy's configuration gets the credentials only if its greeting is from a known node.
         """
         result = ProbeClient(target.endpoint.url, is_public=True)
-        # the obstacle is a known reason why this address cannot be tested from here
-        if target.obstacle is not None:
-            return replace(result, login=ProbeStep(failure=target.obstacle)), None
+        # the blocker is a known reason why this address cannot be tested from here
+        if target.blocker is not None:
+            return replace(result, login=ProbeStep(failure=target.blocker)), None
         origin = target.page.origin if target.page is not None else None
         channel = Channel(target.endpoint, public_context(self._tls), origin, target.address)
         self._stack.callback(channel.close)
@@ -220,7 +222,7 @@ class Logins:
                 raise StepError(forwarded, is_fault=False)
             _, host, port = forwarded[0]
             tls = replace(tls, forwarded=frozenset({format_address(host, port)}))
-        channel = Channel(Endpoint(Protocol.NATS, host, port), tls.context(format_address(host, port)))
+        channel = Channel(ClientEndpoint(Protocol.NATS, host, port), tls.context(format_address(host, port)))
         self._stack.callback(channel.close)
         began = time.perf_counter()
         try:
@@ -266,7 +268,7 @@ class Logins:
             return replace(result, login=error.step), None
         return replace(result, login=ProbeStep(connect_seconds + login_seconds)), client
 
-    def _login_failure(self, error: PathError, endpoint: Endpoint) -> ProbeStep:
+    def _login_failure(self, error: PathError, endpoint: ClientEndpoint) -> ProbeStep:
         """Return a failed login. It is the cluster's fault, unless the user's limits or the doctor's TLS cause it."""
         message = error.missing.detail.lower()
         if "authorization" in message or "authentication" in message:
@@ -284,7 +286,7 @@ def _failure_from_diagnosis(node: Node) -> ProbeStep | None:
     the cluster if the node is down, or if it accepts connections and does not respond.
     """
     greeting_failure = None
-    if isinstance(node.greeting, Missing) and node.greeting.state is not State.NOT_ASKED:
+    if isinstance(node.greeting, Missing) and node.greeting.state is not EvidenceState.NOT_ASKED:
         greeting_failure = node.greeting
     if node.is_down:
         down = Missing.of(Reason.SERVER_DOWN, detail=node.running.get().how)
@@ -306,7 +308,7 @@ def _node_names_by_server_id(cluster: Cluster) -> dict[str, str]:
     return names
 
 
-def _public_connection_failure(error: PathError, target: Target) -> ProbeStep:
+def _public_connection_failure(error: PathError, target: ClientTarget) -> ProbeStep:
     """Return a failed connection to a public address. It is no fault if a guessed address has no WebSocket."""
     is_wrong_guess = target.source is PathSource.USUAL and error.stage is Stage.UPGRADE
     if is_wrong_guess:

@@ -23,7 +23,7 @@ from symphony_doctor.model.probe import OidcProvider, ProbeStep
 from symphony_doctor.probe.client import StepError
 from symphony_doctor.sources.channel import describe_tls_error
 from symphony_doctor.sources.deadline import Deadline, connection_failure, run_in_thread
-from symphony_doctor.sources.http_client import MAX_REDIRECTS, REDIRECTS, NotHttpError, Response, get
+from symphony_doctor.sources.http_client import MAX_REDIRECTS, REDIRECTS, HttpResponse, NotHttpError, get
 from symphony_doctor.sources.tls_context import UNKNOWN_ISSUER, client_context
 
 WELL_KNOWN: Final = "/.well-known/openid-configuration"
@@ -162,7 +162,7 @@ async def _fetch(url: str, authority: Path | None, deadline: Deadline) -> _Docum
         raise _unexpected_response(host, "a page that is not a discovery document", is_fault=True) from None
 
 
-async def _get_with_redirects(url: str, authority: Path | None, deadline: Deadline) -> Response:
+async def _get_with_redirects(url: str, authority: Path | None, deadline: Deadline) -> HttpResponse:
     """Return the first response that is not a redirect.
 
     Raises ``StepError`` for too many redirects, and for one that leads to another host or from HTTPS to HTTP.
@@ -187,7 +187,7 @@ def _unexpected_response(host: str, detail: str, *, is_fault: bool) -> StepError
     return StepError(Missing.of(Reason.UNEXPECTED_RESPONSE, host, detail), is_fault=is_fault)
 
 
-async def _get(url: SplitResult, authority: Path | None, deadline: Deadline) -> Response:
+async def _get(url: SplitResult, authority: Path | None, deadline: Deadline) -> HttpResponse:
     tls = None
     if url.scheme == "https":
         # reading the system's CAs must not delay the other steps, which are timed

@@ -12,10 +12,10 @@ from msgspec.structs import replace
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Missing, Reason
 from symphony_doctor.model.probe import NOT_TRIED, ProbeClient, ProbeStep
-from symphony_doctor.probe.bucket import Bucket
+from symphony_doctor.probe.bucket import TemporaryBucket
 from symphony_doctor.probe.client import Client, StepError
 from symphony_doctor.probe.login import Logins
-from symphony_doctor.sources.path_targets import Target
+from symphony_doctor.sources.path_targets import ClientTarget
 from symphony_doctor.sources.progress import ProgressControl
 
 _LOGIN_PATIENCE_SECONDS = 0.5
@@ -25,7 +25,9 @@ _STEP_PATIENCE_SECONDS = 0.02
 class Prober:
     """One probe of a cluster. Without a ``bucket``, it writes nothing."""
 
-    def __init__(self, cluster: Cluster, addresses: Sequence[Target], logins: Logins, bucket: Bucket | None) -> None:
+    def __init__(
+        self, cluster: Cluster, addresses: Sequence[ClientTarget], logins: Logins, bucket: TemporaryBucket | None
+    ) -> None:
         """Prepare one client for each node, followed by one for each of the public ``addresses``."""
         self._bucket = bucket
         self._results = [ProbeClient(node.name) for node in cluster.nodes]
@@ -47,7 +49,7 @@ class Prober:
                 await control.do("probe", "writing and reading the bucket", seconds, use_bucket, lambda _: None)
         finally:
             if self._bucket is not None:
-                with control.telling("probe", "removing the bucket", seconds):
+                with control.reporting_activity("probe", "removing the bucket", seconds):
                     await self._bucket.remove(self._best_client)
         return tuple(self._results)
 
@@ -85,7 +87,7 @@ class Prober:
         deliveries = (deliver(sender, receiver) for sender, receiver in product(self._clients, repeat=2))
         await _in_turn(deliveries, _STEP_PATIENCE_SECONDS)  # one after another, but a slow one holds up no others
 
-    async def _use_bucket(self, bucket: Bucket) -> None:
+    async def _use_bucket(self, bucket: TemporaryBucket) -> None:
         """Create the bucket. Let each client write its own index as a key, and then read the key of the next client."""
 
         async def write(index: int) -> None:

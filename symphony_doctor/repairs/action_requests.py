@@ -9,8 +9,8 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from symphony_doctor.jetstream.client import JetStream, encode
-from symphony_doctor.jetstream.connection import WINDOW
+from symphony_doctor.jetstream.client import JetStreamClient, encode
+from symphony_doctor.jetstream.connection import BROADCAST_TIMEOUT_SECONDS
 from symphony_doctor.jetstream.errors import RequestUncertain
 from symphony_doctor.model.action import RepairRefused, RepairUncertain
 from symphony_doctor.polling import poll
@@ -19,7 +19,7 @@ from symphony_doctor.polling import poll
 class ActionRequests:
     """Untyped requests through a client."""
 
-    def __init__(self, client: JetStream | None, seconds: float, before_change: Callable[[], None]) -> None:
+    def __init__(self, client: JetStreamClient | None, seconds: float, before_change: Callable[[], None]) -> None:
         """Use ``client`` with a timeout of ``seconds``. It is ``None`` for a step that needs no NATS login.
 
         ``before_change`` is called before each changing request, and raises if the step may not change anything yet.
@@ -28,7 +28,7 @@ class ActionRequests:
         self._before_change = before_change
 
     @property
-    def client(self) -> JetStream:
+    def client(self) -> JetStreamClient:
         """Return the client of the step's account."""
         if self._client is None:
             raise RepairRefused("the step did not request access to a server, which is a bug")
@@ -47,7 +47,7 @@ class ActionRequests:
 
     async def ask_all(self, subject: str, body: bytes, expect: int) -> tuple[bytes, ...]:
         """Send a request to all servers, and return up to ``expect`` responses that arrive in time."""
-        seconds = min(WINDOW, self.client.seconds)
+        seconds = min(BROADCAST_TIMEOUT_SECONDS, self.client.seconds)
         responses = await self.client.broadcast(
             subject, body, lambda received: len(received) >= expect, seconds, repeats=False
         )

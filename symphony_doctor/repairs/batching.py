@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping, Sequence
 
 from symphony_doctor.jetstream import ledger
 from symphony_doctor.jetstream.concurrency import AT_ONCE
-from symphony_doctor.model.action import Access, Action, Step
+from symphony_doctor.model.action import Access, Action, ActionStep
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.finding import Risk
 from symphony_doctor.model.plan import PlannedStep
@@ -50,7 +50,7 @@ def batches(steps: Iterable[PlannedStep], actions: Mapping[str, Action]) -> list
     return all_batches
 
 
-def _can_share_batch(step: Step, action: Action) -> bool:
+def _can_share_batch(step: ActionStep, action: Action) -> bool:
     """Tell whether the verification of a step can wait until similar steps are applied too.
 
     It must be safe. It must also work through a NATS login (``access``), or take effect only at a later restart

@@ -16,20 +16,20 @@ from msgspec.structs import replace
 
 from symphony_doctor.changes import journal as journals
 from symphony_doctor.changes.access import USER_LIFETIME_SECONDS, RepairAccess
-from symphony_doctor.changes.journal import JournalEntry, StepRecord
+from symphony_doctor.changes.journal import JournalEntry, StepJournal
 from symphony_doctor.changes.safety_net import describe_losses
-from symphony_doctor.changes.session import Change, ChangeSession
+from symphony_doctor.changes.session import ChangeSession, ConfirmedChange
 from symphony_doctor.errors import DoctorError, JournalError
 from symphony_doctor.jetstream import ledger
-from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.jetstream.client import JetStreamClient
 from symphony_doctor.jetstream.concurrency import AT_ONCE
 from symphony_doctor.model.action import (
     Access,
     Action,
+    ActionStep,
     RepairFailed,
     RepairRefused,
     RepairUncertain,
-    Step,
     UndoFunction,
 )
 from symphony_doctor.model.cluster import Cluster
@@ -37,7 +37,7 @@ from symphony_doctor.model.command import doctor_command
 from symphony_doctor.model.finding import Risk
 from symphony_doctor.model.keys import system_account
 from symphony_doctor.model.lookup import by_key
-from symphony_doctor.model.plan import DeclinedStep, Outcome, Plan, PlannedStep, Verdict
+from symphony_doctor.model.plan import PlannedStep, RefusedStep, RepairPlan, StepOutcome, StepVerdict
 from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.operations.shell import NodeFailed
 from symphony_doctor.repairs.actions.procedure import steps_in
@@ -46,10 +46,10 @@ from symphony_doctor.repairs.batching import (
     scaled_at_once,
 )
 from symphony_doctor.repairs.plan import is_same_step, lack_of_room, repair_of
-from symphony_doctor.repairs.scaling_guard import Audit, ScalingGuard
+from symphony_doctor.repairs.scaling_guard import ScalingAudit, ScalingGuard
 from symphony_doctor.repairs.step_io import Compose, Join, Remove, Restore, SavedFiles, StepIO
 from symphony_doctor.repairs.verification import (
-    AppliedStep,
+    UnverifiedStep,
     has_unread_files,
     verify_batch,
 )
@@ -72,7 +72,7 @@ _MAX_FAILURES = 2
 _FAILED_FOR_OTHERS = "the same repair failed for others"
 
 
-class Undone(Struct, frozen=True):
+class UndoResult(Struct, frozen=True):
     """The result of undoing one step, in a sentence."""
 
     step: str
@@ -86,25 +86,27 @@ def _kind_of(planned: PlannedStep) -> tuple[str, str, str | None]:
     return planned.code, planned.step.action, access.account if access else None
 
 
-def _has_worked(verdicts: Iterable[Verdict]) -> bool:
+def _has_worked(verdicts: Iterable[StepVerdict]) -> bool:
     """Tell whether any of the repairs succeeded, even if it still waits for a restart."""
-    return not {Verdict.FIXED, Verdict.WRITTEN}.isdisjoint(verdicts)
+    return not {StepVerdict.FIXED, StepVerdict.WRITTEN}.isdisjoint(verdicts)
 
 
-def _keeps_failing(verdicts: Sequence[Verdict]) -> bool:
+def _keeps_failing(verdicts: Sequence[StepVerdict]) -> bool:
     """Tell whether steps of one kind have failed repeatedly, and none of them has worked."""
-    failures = [verdict for verdict in verdicts if verdict in {Verdict.FAILED, Verdict.REFUSED, Verdict.NOT_FIXED}]
+    failures = [
+        verdict for verdict in verdicts if verdict in {StepVerdict.FAILED, StepVerdict.REFUSED, StepVerdict.NOT_FIXED}
+    ]
     return len(failures) >= _MAX_FAILURES and not _has_worked(verdicts)
 
 
-def _is_unrepaired(finding_id: str | None, outcomes: Iterable[Outcome]) -> bool:
+def _is_unrepaired(finding_id: str | None, outcomes: Iterable[StepOutcome]) -> bool:
     """Tell whether any step for a finding has ended without repairing it."""
     verdicts = (outcome.verdict for outcome in outcomes if outcome.planned.finding == finding_id)
-    return any(verdict not in {Verdict.FIXED, Verdict.NOT_NEEDED} for verdict in verdicts)
+    return any(verdict not in {StepVerdict.FIXED, StepVerdict.NOT_NEEDED} for verdict in verdicts)
 
 
 def _steps_at_once(
-    batch: Sequence[PlannedStep], cluster: Cluster, client: JetStream | None, guard: ScalingGuard | None
+    batch: Sequence[PlannedStep], cluster: Cluster, client: JetStreamClient | None, guard: ScalingGuard | None
 ) -> int:
     """Return how many steps of a batch may run concurrently.
 
@@ -117,34 +119,38 @@ def _steps_at_once(
     return AT_ONCE
 
 
-def _outcome_of_replaced_step(planned: PlannedStep, new_steps: Iterable[Step]) -> Outcome:
+def _outcome_of_replaced_step(planned: PlannedStep, new_steps: Iterable[ActionStep]) -> StepOutcome:
     """Return the outcome of a planned step whose finding now needs the ``new_steps`` instead.
 
     If the finding is a symptom of another one, that is expected: the repair of its cause has changed it. Otherwise the
     cluster has changed unexpectedly, and the plan is outdated.
     """
     if planned.cause is not None:
-        return Outcome(planned, Verdict.LEFT_OUT, "the step no longer applies after the repair of its cause")
+        return StepOutcome(planned, StepVerdict.LEFT_OUT, "the step no longer applies after the repair of its cause")
     has_same_action = any(step.action == planned.step.action for step in new_steps)
     reason = "the step is no longer correct" if has_same_action else "a different repair is needed"
-    return Outcome(planned, Verdict.REFUSED, f"the cluster changed since the plan: {reason}", is_outdated=True)
+    return StepOutcome(planned, StepVerdict.REFUSED, f"the cluster changed since the plan: {reason}", is_outdated=True)
 
 
-def _with_stream_audit(result: AppliedStep | Outcome, audits: Mapping[str, Audit]) -> AppliedStep | Outcome:
+def _with_stream_audit(
+    result: UnverifiedStep | StepOutcome, audits: Mapping[str, ScalingAudit]
+) -> UnverifiedStep | StepOutcome:
     """Attach the audit of its stream to an applied step. Return the outcome of a refused step unchanged."""
-    if isinstance(result, AppliedStep):
+    if isinstance(result, UnverifiedStep):
         return replace(result, audit=audits.get(result.planned.step["stream"]))
     return result
 
 
-def _with_audit(undone: Undone, audit: Audit | None) -> Undone:
+def _with_audit(undone: UndoResult, audit: ScalingAudit | None) -> UndoResult:
     """Add the ``audit`` of a stream's data to the result of undoing its scaling. Differences make it a failure."""
     if audit is None:
         return undone
-    return Undone(undone.step, f"{undone.message}; {audit.message}", has_failed=bool(audit.differences))
+    return UndoResult(undone.step, f"{undone.message}; {audit.message}", has_failed=bool(audit.differences))
 
 
-async def _audit_undone_scalings(guard: ScalingGuard, steps: Sequence[Step], results: Sequence[Undone]) -> list[Undone]:
+async def _audit_undone_scalings(
+    guard: ScalingGuard, steps: Sequence[ActionStep], results: Sequence[UndoResult]
+) -> list[UndoResult]:
     """Check the data of each stream that was scaled back successfully, and add that audit to the result of its undo.
 
     ``results`` are in the order of the ``steps``.
@@ -157,7 +163,7 @@ async def _audit_undone_scalings(guard: ScalingGuard, steps: Sequence[Step], res
 class Executor(Struct, frozen=True):
     """Applies and undoes the steps of actions."""
 
-    change: Change
+    change: ConfirmedChange
     actions: Mapping[str, Action]
     repair_access: RepairAccess
     settle: float = SETTLE_SECONDS
@@ -173,11 +179,11 @@ class Executor(Struct, frozen=True):
         """Return the session, which holds the journal and the latest diagnosis."""
         return self.change.session
 
-    def record_plan(self, plan: Plan) -> None:
+    def record_plan(self, plan: RepairPlan) -> None:
         """Write the steps of a plan to the journal, before the first of them begins."""
         self.session.journal.append(*(self._record(planned).entry(journals.PLANNED) for planned in plan.steps))
 
-    async def run_batch(self, batch: Sequence[PlannedStep], earlier: Collection[Outcome]) -> dict[str, Outcome]:
+    async def run_batch(self, batch: Sequence[PlannedStep], earlier: Collection[StepOutcome]) -> dict[str, StepOutcome]:
         """Apply and verify a batch of repair steps, and return the outcome of each by its id.
 
         ``earlier`` are the outcomes of the plan so far. The batch is skipped if the repair of its cause has failed.
@@ -185,15 +191,17 @@ class Executor(Struct, frozen=True):
         """
         # the steps of a batch have the same cause
         if _is_unrepaired(batch[0].cause, earlier):
-            return {planned.id: Outcome(planned, Verdict.LEFT_OUT, "its cause is not repaired") for planned in batch}
+            return {
+                planned.id: StepOutcome(planned, StepVerdict.LEFT_OUT, "its cause is not repaired") for planned in batch
+            }
 
         # steps are of one kind if they share their check, action and account
         verdicts_by_kind = by_key((_kind_of(outcome.planned), outcome.verdict) for outcome in earlier)
-        outcomes: dict[str, Outcome] = {}
+        outcomes: dict[str, StepOutcome] = {}
         steps_to_run = []
         for planned in batch:
             if _keeps_failing(verdicts_by_kind.get(_kind_of(planned), [])):
-                outcomes[planned.id] = Outcome(planned, Verdict.LEFT_OUT, _FAILED_FOR_OTHERS)
+                outcomes[planned.id] = StepOutcome(planned, StepVerdict.LEFT_OUT, _FAILED_FOR_OTHERS)
             else:
                 steps_to_run.append(planned)
         if steps_to_run:
@@ -201,7 +209,7 @@ class Executor(Struct, frozen=True):
             outcomes.update(await self._apply_and_verify(steps_to_run, is_proven=is_proven))
         return outcomes
 
-    async def _apply_and_verify(self, batch: Sequence[PlannedStep], *, is_proven: bool) -> dict[str, Outcome]:
+    async def _apply_and_verify(self, batch: Sequence[PlannedStep], *, is_proven: bool) -> dict[str, StepOutcome]:
         """Apply the steps that are still valid, and verify them. Return the outcomes of all steps, by id.
 
         With ``is_proven``, a similar step has worked before, so the batch needs no trial with a single step.
@@ -211,9 +219,9 @@ class Executor(Struct, frozen=True):
         outcomes = self._reject_invalid_steps(batch, report_before, cluster_before)
         valid_steps = [planned for planned in batch if planned.id not in outcomes]
 
-        applied_steps: list[AppliedStep] = []
+        applied_steps: list[UnverifiedStep] = []
         for result in await self._apply_batch(valid_steps, cluster_before, is_proven=is_proven):
-            if isinstance(result, AppliedStep):
+            if isinstance(result, UnverifiedStep):
                 applied_steps.append(result)
             else:
                 outcomes[result.planned.id] = result
@@ -233,31 +241,31 @@ class Executor(Struct, frozen=True):
         self._journal_verdicts(applied_steps, verified)
         return outcomes | {outcome.planned.id: outcome for outcome in verified}
 
-    async def _with_losses_at_start(self, applied_steps: list[AppliedStep]) -> list[AppliedStep]:
+    async def _with_losses_at_start(self, applied_steps: list[UnverifiedStep]) -> list[UnverifiedStep]:
         """Return the steps, each with a description of any data that a server deleted after the steps started it.
 
         Such losses are found by comparing the stores of the started nodes with their restore points.
         """
-        remaining_points = await self.change.net.settle()
+        remaining_points = await self.change.start_protection.settle()
         losses = describe_losses(remaining_points)
         if not losses:
             return applied_steps
         return [replace(applied, losses=losses) for applied in applied_steps]
 
-    def _journal_verdicts(self, applied_steps: Sequence[AppliedStep], outcomes: Sequence[Outcome]) -> None:
+    def _journal_verdicts(self, applied_steps: Sequence[UnverifiedStep], outcomes: Sequence[StepOutcome]) -> None:
         """Write the verdict of each verified step to the journal. ``outcomes`` are in the order of the steps.
 
         Steps that failed or were rolled back are skipped, because they already have their last journal entry.
         """
         steps_and_messages = []
         for applied, outcome in zip(applied_steps, outcomes, strict=True):
-            if not applied.has_failed and outcome.verdict is not Verdict.ROLLED_BACK:
+            if not applied.has_failed and outcome.verdict is not StepVerdict.ROLLED_BACK:
                 steps_and_messages.append((outcome.planned, f"{outcome.verdict}: {outcome.words}"))
         self._write_journal(journals.DONE, *steps_and_messages)
 
     def _reject_invalid_steps(
         self, batch: Sequence[PlannedStep], report: Report, cluster: Cluster
-    ) -> dict[str, Outcome]:
+    ) -> dict[str, StepOutcome]:
         """Find the steps that must not run according to a fresh diagnosis, and write them to the journal as refused.
 
         A step is rejected if a new plan would not have it, if an earlier step makes the same edit, or if its replicas
@@ -272,14 +280,14 @@ class Executor(Struct, frozen=True):
         for planned in batch:
             if planned.step in shortages:
                 message = f"the cluster changed since the plan: {shortages[planned.step]}"
-                rejections[planned.id] = Outcome(planned, Verdict.REFUSED, message)
+                rejections[planned.id] = StepOutcome(planned, StepVerdict.REFUSED, message)
             if planned.id in rejections:
                 self._write_journal(journals.REFUSED, (planned, rejections[planned.id].words))
         return rejections
 
     def _reject_outdated_steps(
         self, batch: Sequence[PlannedStep], report: Report, cluster: Cluster
-    ) -> dict[str, Outcome]:
+    ) -> dict[str, StepOutcome]:
         """Return the outcome of each step that a plan from this fresh diagnosis would no longer have, by id."""
         findings = {reported.id: reported for reported in report.findings}
         rejections = {}
@@ -289,7 +297,7 @@ class Executor(Struct, frozen=True):
                 rejections[planned.id] = rejection
         return rejections
 
-    def _reject_repeated_edits(self, steps: Sequence[PlannedStep]) -> dict[str, Outcome]:
+    def _reject_repeated_edits(self, steps: Sequence[PlannedStep]) -> dict[str, StepOutcome]:
         """Return the outcome of each step that repeats the configuration edit of an earlier step, by id.
 
         Several findings can need the same edit, which would change nothing the second time.
@@ -301,32 +309,36 @@ class Executor(Struct, frozen=True):
                 continue
             first_id = first_id_by_edit.setdefault(planned.step.parameters, planned.id)
             if first_id != planned.id:
-                rejections[planned.id] = Outcome(planned, Verdict.NOT_NEEDED, "an earlier step makes the same edit")
+                rejections[planned.id] = StepOutcome(
+                    planned, StepVerdict.NOT_NEEDED, "an earlier step makes the same edit"
+                )
         return rejections
 
-    def _plan_again(self, planned: PlannedStep, reported: ReportedFinding | None, cluster: Cluster) -> Outcome | None:
+    def _plan_again(
+        self, planned: PlannedStep, reported: ReportedFinding | None, cluster: Cluster
+    ) -> StepOutcome | None:
         """Plan a step's finding from fresh evidence. Return ``None`` if the step is still right, else its outcome.
 
         ``reported`` is the finding in that evidence; ``None`` if it is absent.
         """
         if reported is None:
             if has_unread_files(planned, self.session.report):
-                return Outcome(planned, Verdict.REFUSED, "the files of its node could not be read in time")
-            return Outcome(planned, Verdict.NOT_NEEDED, "the finding no longer exists")
+                return StepOutcome(planned, StepVerdict.REFUSED, "the files of its node could not be read in time")
+            return StepOutcome(planned, StepVerdict.NOT_NEEDED, "the finding no longer exists")
 
         new_steps = repair_of(reported, cluster, self.actions, self.repair_access, self.session.options.parameters)
-        if isinstance(new_steps, DeclinedStep):
-            return Outcome(planned, Verdict.REFUSED, f"the cluster changed since the plan: {new_steps.reason}")
+        if isinstance(new_steps, RefusedStep):
+            return StepOutcome(planned, StepVerdict.REFUSED, f"the cluster changed since the plan: {new_steps.reason}")
         if any(is_same_step(planned.step, step) for step in new_steps):
             return None
         return _outcome_of_replaced_step(planned, new_steps)
 
     async def _apply_batch(
         self, batch: Sequence[PlannedStep], cluster: Cluster, *, is_proven: bool
-    ) -> list[AppliedStep | Outcome]:
+    ) -> list[UnverifiedStep | StepOutcome]:
         """Log in once, and apply the steps. If they scale streams, also check that these have lost no data.
 
-        A refused or skipped step gets its final ``Outcome``; an ``AppliedStep`` must still be verified. With
+        A refused or skipped step gets its final ``StepOutcome``; an ``UnverifiedStep`` must still be verified. With
         ``is_proven``, a similar step has worked before, so the batch needs no trial with a single step.
         """
         if not batch:
@@ -352,11 +364,11 @@ class Executor(Struct, frozen=True):
         self,
         batch: Sequence[PlannedStep],
         cluster: Cluster,
-        client: JetStream | None,
+        client: JetStreamClient | None,
         guard: ScalingGuard | None,
         *,
         is_proven: bool,
-    ) -> list[AppliedStep | Outcome]:
+    ) -> list[UnverifiedStep | StepOutcome]:
         """Apply steps concurrently, once this kind of repair ``is_proven`` to work.
 
         Until then they are tried one at a time, because the cause of one failure often affects all steps.
@@ -366,33 +378,33 @@ class Executor(Struct, frozen=True):
         """
         semaphore = asyncio.Semaphore(_steps_at_once(batch, cluster, client, guard))
 
-        async def attempt_in_turn(planned: PlannedStep) -> AppliedStep | Outcome:
+        async def attempt_in_turn(planned: PlannedStep) -> UnverifiedStep | StepOutcome:
             async with semaphore:
                 return await self._attempt(planned, client, guard)
 
         # a scaling is refused for the state of its own stream, which does not predict failures of the others
         is_refusal_harmless = guard is not None
-        results: list[AppliedStep | Outcome] = []
+        results: list[UnverifiedStep | StepOutcome] = []
         trial_steps = batch[:_MAX_FAILURES]
         for planned in trial_steps:
             if is_proven:
                 break
             result = await attempt_in_turn(planned)
             results.append(result)
-            has_succeeded = isinstance(result, AppliedStep) and not result.has_failed
-            was_refused = isinstance(result, Outcome)
+            has_succeeded = isinstance(result, UnverifiedStep) and not result.has_failed
+            was_refused = isinstance(result, StepOutcome)
             is_proven = has_succeeded or (was_refused and is_refusal_harmless)
 
         remaining = batch[len(results) :]
         if is_proven:
             results.extend(await asyncio.gather(*map(attempt_in_turn, remaining)))
         else:
-            results.extend(Outcome(planned, Verdict.LEFT_OUT, _FAILED_FOR_OTHERS) for planned in remaining)
+            results.extend(StepOutcome(planned, StepVerdict.LEFT_OUT, _FAILED_FOR_OTHERS) for planned in remaining)
         return results
 
     async def _attempt(
-        self, planned: PlannedStep, client: JetStream | None, guard: ScalingGuard | None
-    ) -> AppliedStep | Outcome:
+        self, planned: PlannedStep, client: JetStreamClient | None, guard: ScalingGuard | None
+    ) -> UnverifiedStep | StepOutcome:
         """Apply one step, and write its result to the journal. Return a refusal as an outcome if it changed nothing.
 
         ``client`` is ``None`` if the step needs no login. Only a step that scales a stream has a ``guard``, which
@@ -418,9 +430,9 @@ class Executor(Struct, frozen=True):
                 self.session.dialogue.warn(f"The step was interrupted; {doctor_command('fix log')} shows the changes")
             raise
         self._write_journal(journals.DONE, (planned, message))
-        return AppliedStep(planned, message)
+        return UnverifiedStep(planned, message)
 
-    def _record_error(self, planned: PlannedStep, error: Exception, action_io: StepIO) -> AppliedStep | Outcome:
+    def _record_error(self, planned: PlannedStep, error: Exception, action_io: StepIO) -> UnverifiedStep | StepOutcome:
         """Write a step's error to the journal: as a refusal if the step surely changed nothing, else as a failure.
 
         Once a step has begun, a request that failed or got no response may have had an effect. A step may also have
@@ -433,22 +445,22 @@ class Executor(Struct, frozen=True):
         if isinstance(error, RepairUncertain):
             message += "; it is unknown whether the change was made"
         self._write_journal(journals.FAILED, (planned, message))
-        return AppliedStep(planned, message, has_failed=True)
+        return UnverifiedStep(planned, message, has_failed=True)
 
-    def _refuse(self, planned: PlannedStep, message: str) -> Outcome:
+    def _refuse(self, planned: PlannedStep, message: str) -> StepOutcome:
         """Write the refusal of a step to the journal, and return it as an outcome."""
         self._write_journal(journals.REFUSED, (planned, message))
-        return Outcome(planned, Verdict.REFUSED, f"{message}. Nothing was changed")
+        return StepOutcome(planned, StepVerdict.REFUSED, f"{message}. Nothing was changed")
 
     async def _audit_streams(
-        self, results: Sequence[AppliedStep | Outcome], guard: ScalingGuard
-    ) -> list[AppliedStep | Outcome]:
+        self, results: Sequence[UnverifiedStep | StepOutcome], guard: ScalingGuard
+    ) -> list[UnverifiedStep | StepOutcome]:
         """Compare each scaled stream with its state before the scaling, and attach that audit to its step's result.
 
         If a stream differs, and scaling it back removes the difference, the guard does so. Such a rollback is
         written to the journal.
         """
-        by_stream = {result.planned.step["stream"]: result for result in results if isinstance(result, AppliedStep)}
+        by_stream = {result.planned.step["stream"]: result for result in results if isinstance(result, UnverifiedStep)}
         failed_streams = {stream for stream, applied in by_stream.items() if applied.has_failed}
         audits = await guard.audit(by_stream, failed=failed_streams, rolls_back=True)
 
@@ -459,7 +471,7 @@ class Executor(Struct, frozen=True):
         self._write_journal(journals.UNDONE, *rolled_back)
         return [_with_stream_audit(result, audits) for result in results]
 
-    async def undo(self, entries: Sequence[tuple[JournalEntry, JournalEntry]]) -> list[Undone]:
+    async def undo(self, entries: Sequence[tuple[JournalEntry, JournalEntry]]) -> list[UndoResult]:
         """Undo steps of one action and one account concurrently. If they scaled streams, check the data afterwards.
 
         ``entries`` has two journal entries for each step: its last one, and the ``began`` entry with the state to
@@ -492,7 +504,7 @@ class Executor(Struct, frozen=True):
         # an undo that only restores files has not read the cluster, so its snapshot has no nodes
         if cluster.nodes:
             prediction = Prediction(cluster)
-            refusal = prediction.obstacle(needs_quorum=action.needs_quorum, repairs_identity=action.repairs_identity)
+            refusal = prediction.refusal(needs_quorum=action.needs_quorum, repairs_identity=action.repairs_identity)
             if refusal:
                 raise RepairRefused(refusal)
         return action.undo
@@ -502,10 +514,10 @@ class Executor(Struct, frozen=True):
         last: JournalEntry,
         began: JournalEntry,
         undo_function: UndoFunction,
-        client: JetStream | None,
+        client: JetStreamClient | None,
         guard: ScalingGuard | None,
         semaphore: asyncio.Semaphore,
-    ) -> Undone:
+    ) -> UndoResult:
         """Undo one step, and mark it as undone. The undo is a separate step in the journal.
 
         ``last`` is the step's last journal entry, and ``began`` the one with the state to restore. Only a step that
@@ -525,13 +537,13 @@ class Executor(Struct, frozen=True):
                     await guard.record(step["stream"], former_replicas)
                 message = await undo_function(step, began.before, action_io)
             except (RepairRefused, RepairFailed, RepairUncertain, NodeFailed) as error:
-                return Undone(last.step, f"{last.step} was not undone: {error}", has_failed=True)
-        StepRecord(journal, last).write(journals.UNDONE, message)
-        return Undone(last.step, message)
+                return UndoResult(last.step, f"{last.step} was not undone: {error}", has_failed=True)
+        StepJournal(journal, last).write(journals.UNDONE, message)
+        return UndoResult(last.step, message)
 
     async def _connect(
-        self, stack: AsyncExitStack, steps: Sequence[Step], cluster: Cluster
-    ) -> tuple[JetStream | None, ScalingGuard | None]:
+        self, stack: AsyncExitStack, steps: Sequence[ActionStep], cluster: Cluster
+    ) -> tuple[JetStreamClient | None, ScalingGuard | None]:
         """Log in for steps of one action and one account. The connections are closed with ``stack``.
 
         Return the client, or ``None`` if no step needs one. For steps that scale streams, also return a guard, which
@@ -542,7 +554,7 @@ class Executor(Struct, frozen=True):
             account_ledger = await self._open_ledger(stack, steps, cluster)
             client = account_ledger.account
             # the scaling is not to blame for storage limits that are reached already
-            reached_limits = await ledger.read_full(client, account_ledger.servers)
+            reached_limits = await ledger.read_reached_limits(client, account_ledger.servers)
             return client, ScalingGuard(account_ledger, steps[0]["account"], reached_limits)
 
         accesses = [step.access for step in steps if step.access]
@@ -551,7 +563,7 @@ class Executor(Struct, frozen=True):
         client = await self._log_in(stack, merge_access(accesses), cluster, USER_LIFETIME_SECONDS)
         return client, None
 
-    async def _open_ledger(self, stack: AsyncExitStack, steps: Sequence[Step], cluster: Cluster) -> ledger.Ledger:
+    async def _open_ledger(self, stack: AsyncExitStack, steps: Sequence[ActionStep], cluster: Cluster) -> ledger.Ledger:
         """Log in for steps that scale streams, and return the ledger that compares these streams before and afterwards.
 
         If the system account is available, the ledger can ask every server. Otherwise it sees only the leaders. The
@@ -568,16 +580,20 @@ class Executor(Struct, frozen=True):
             seconds = max(self.session.request.seconds, _LIST_STREAMS_SECONDS)
             servers = ledger.Servers(system_client, len(running), seconds)
         return ledger.Ledger(
-            client, servers, allows_deletion=True, tell=self.session.dialogue.warn, seconds=self.settle
+            client, servers, allows_deletion=True, notify=self.session.dialogue.warn, seconds=self.settle
         )
 
-    async def _log_in(self, stack: AsyncExitStack, access: Access, cluster: Cluster, lifetime: float) -> JetStream:
+    async def _log_in(
+        self, stack: AsyncExitStack, access: Access, cluster: Cluster, lifetime: float
+    ) -> JetStreamClient:
         """Return a client that is closed with ``stack``. A temporary user is valid for ``lifetime`` seconds."""
         keys = replace(self.session.keys, repair_access=self.repair_access)
         clients = await stack.enter_async_context(keys.clients(cluster, lifetime))
         return await stack.enter_async_context(clients.client(access))
 
-    def _action_io(self, client: JetStream | None, record: StepRecord, stopped_together: Sequence[str] = ()) -> StepIO:
+    def _action_io(
+        self, client: JetStreamClient | None, record: StepJournal, stopped_together: Sequence[str] = ()
+    ) -> StepIO:
         """Return the requests, files and services that an action gets for the step of a journal record.
 
         ``stopped_together`` are the nodes that an undo needs down at once; the stop of one stops them all.
@@ -597,7 +613,7 @@ class Executor(Struct, frozen=True):
             saved_files=self.saved_files,
         )
 
-    def _record(self, planned: PlannedStep) -> StepRecord:
+    def _record(self, planned: PlannedStep) -> StepJournal:
         """Return the record through which the journal entries of a step are written."""
         return self.session.journal.step_of_action(planned.id, planned.step, planned.finding)
 
@@ -611,10 +627,10 @@ class Executor(Struct, frozen=True):
             self.session.dialogue.warn(str(error))
 
 
-def step_of(entry: JournalEntry) -> Step:
+def step_of(entry: JournalEntry) -> ActionStep:
     """Rebuild a step from a journal entry, with the fields that an undo needs."""
     access = Access(entry.access["account"], tuple(entry.access["publish"])) if entry.access else None
-    return Step(
+    return ActionStep(
         action=entry.action,
         parameters=tuple(entry.parameters.items()),
         title=entry.title,

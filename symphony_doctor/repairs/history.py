@@ -20,7 +20,7 @@ from symphony_doctor.sources.remote.container_host import is_container, parse_co
 from symphony_doctor.sources.remote.host import SCHEME, SshHost, parse, split_location
 
 
-class PastStep(Struct, frozen=True):
+class JournaledStep(Struct, frozen=True):
     """A step in the journal: its last entry, the entry with the replaced state, and its state for display.
 
     With ``is_unchanged``, the step failed and its file still has the old content.
@@ -43,7 +43,7 @@ class PastStep(Struct, frozen=True):
         return self.before is not None and has_begun and not self.is_unchanged
 
 
-def history(entries: tuple[JournalEntry, ...]) -> tuple[PastStep, ...]:
+def history(entries: tuple[JournalEntry, ...]) -> tuple[JournaledStep, ...]:
     """Return the history of every step in the journal's ``entries``, oldest first.
 
     Each has its last entry, and the ``began`` entry with the state that it replaced. The steps of undos are omitted,
@@ -55,7 +55,7 @@ def history(entries: tuple[JournalEntry, ...]) -> tuple[PastStep, ...]:
         if is_undo(step_id):
             continue
         began = entries[began_line_by_step[step_id]] if step_id in began_line_by_step else None
-        past = PastStep(
+        past = JournaledStep(
             last=last,
             before=began,
             state=_describe_state(last, began),
@@ -77,7 +77,9 @@ def plan_of(step: str) -> str:
     return plan if number.isdecimal() else step
 
 
-def choose_steps_to_undo(past: Iterable[PastStep], wanted: str | None, irreversible: frozenset[str]) -> list[PastStep]:
+def choose_steps_to_undo(
+    past: Iterable[JournaledStep], wanted: str | None, irreversible: frozenset[str]
+) -> list[JournaledStep]:
     """Return the steps to undo, the last applied one first. Raises ``UsageError`` if nothing can be undone.
 
     ``wanted`` is the id of a step or of a plan; ``None`` selects the last plan that can be undone. ``irreversible``
@@ -100,7 +102,9 @@ def choose_steps_to_undo(past: Iterable[PastStep], wanted: str | None, irreversi
     return sorted(steps, key=lambda step: step.position, reverse=True)
 
 
-def _choose_plan_to_undo(newest_first: list[PastStep], wanted: str | None, irreversible: frozenset[str]) -> str | None:
+def _choose_plan_to_undo(
+    newest_first: list[JournaledStep], wanted: str | None, irreversible: frozenset[str]
+) -> str | None:
     """Return the id of the ``wanted`` plan, by default of the newest one. ``None`` if it cannot be undone.
 
     A plan can be undone if at least one of its steps has an action that is not ``irreversible``.
@@ -111,7 +115,7 @@ def _choose_plan_to_undo(newest_first: list[PastStep], wanted: str | None, irrev
     return wanted if wanted in undoable_plans else None
 
 
-def _why_nothing_to_undo(steps: Sequence[PastStep], wanted: str | None) -> str:
+def _why_nothing_to_undo(steps: Sequence[JournaledStep], wanted: str | None) -> str:
     """Return the error for a journal in which the ``wanted`` plan, or else any plan, has nothing to undo."""
     if wanted is None:
         hint = "" if os.geteuid() == 0 else ". If the repair ran as root on this machine, add --sudo"

@@ -8,8 +8,8 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from symphony_doctor.changes.access import RepairAccess, missing_credentials
-from symphony_doctor.legacy.commands import typed
-from symphony_doctor.model.action import PROCEDURE, Action, Refusal, Step
+from symphony_doctor.legacy.commands import to_typed_steps
+from symphony_doctor.model.action import PROCEDURE, Action, ActionStep, Refusal
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Operation
 from symphony_doctor.model.container_files import is_in_container, why_unchangeable
@@ -19,17 +19,17 @@ from symphony_doctor.model.finding import Causes, Remedy, Risk
 from symphony_doctor.model.keys import push_cost
 from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.offers import node_options
-from symphony_doctor.model.plan import DeclinedStep, Plan, PlannedStep
+from symphony_doctor.model.plan import PlannedStep, RefusedStep, RepairPlan
 from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.model.steps import AnyStep, Edit
 from symphony_doctor.repairs.actions.procedure import is_procedure, parameters_of
 from symphony_doctor.safety.gate import NODE_DOWN, OTHER_IDENTITY
 from symphony_doctor.safety.prediction import Prediction
-from symphony_doctor.safety.preflight import Change, Verdict, preflight
-from symphony_doctor.safety.refusal import objection, operations
+from symphony_doctor.safety.preflight import PreflightVerdict, ReplicaChange, preflight
+from symphony_doctor.safety.refusal import nodes_by_operation_of, refusal_of_forecast
 from symphony_doctor.safety.room import Room
 from symphony_doctor.sources.remote.host import split_location
-from symphony_doctor.steps.render import Renderer
+from symphony_doctor.steps.render import RemedyRenderer
 
 _RISK_RANKS = {Risk.SAFE: 0, Risk.DISRUPTIVE: 1, Risk.DESTRUCTIVE: 2}
 
@@ -39,7 +39,7 @@ class _Repair(NamedTuple):
 
     reported: ReportedFinding
     root_id: str
-    steps: tuple[Step, ...]
+    steps: tuple[ActionStep, ...]
 
 
 def make_plan(
@@ -50,7 +50,7 @@ def make_plan(
     repair_access: RepairAccess,
     *,
     extra: Mapping[str, str] | None = None,
-) -> Plan:
+) -> RepairPlan:
     """Plan the repair of each finding that the doctor can repair: causes before symptoms, and safer repairs first.
 
     A symptom is a finding that another one explains. It is not planned if the repair of its cause is refused, is
@@ -61,7 +61,7 @@ def make_plan(
     repairs, refusals = _plan_findings(report, cluster, actions_by_name, repair_access, extra or {})
     repairs, refusals_for_room = _fit_into_room(repairs, cluster, actions_by_name)
     steps = _number_steps(name, _sorted_by_risk(repairs, report))
-    return Plan(name, steps, (*refusals, *refusals_for_room))
+    return RepairPlan(name, steps, (*refusals, *refusals_for_room))
 
 
 def _plan_findings(
@@ -70,7 +70,7 @@ def _plan_findings(
     actions: Mapping[str, Action],
     repair_access: RepairAccess,
     extra: Mapping[str, str],
-) -> tuple[list[_Repair], list[DeclinedStep]]:
+) -> tuple[list[_Repair], list[RefusedStep]]:
     """Return the accepted repairs, and the root causes whose repair is refused.
 
     The report lists each root cause before its symptoms. A symptom can only be repaired once its cause is gone, so
@@ -80,9 +80,9 @@ def _plan_findings(
     findings = {reported.id: reported for reported in report.findings}
     root_ids = {reported.id: _root_cause_id(reported, findings) for reported in report.findings}
     repairs: list[_Repair] = []
-    refusals: list[DeclinedStep] = []
+    refusals: list[RefusedStep] = []
     repaired_at_once: set[str] = set()
-    steps_of_root: dict[str, tuple[Step, ...]] = {}
+    steps_of_root: dict[str, tuple[ActionStep, ...]] = {}
     prediction = Prediction(cluster)
     for reported in report.findings:
         root_id = root_ids[reported.id]
@@ -90,7 +90,7 @@ def _plan_findings(
         if not is_root and root_id not in repaired_at_once:
             continue
         steps = repair_of(reported, cluster, actions, repair_access, extra, prediction)
-        if isinstance(steps, DeclinedStep):
+        if isinstance(steps, RefusedStep):
             if is_root:
                 refusals.append(steps)
             continue
@@ -105,7 +105,7 @@ def _plan_findings(
     return repairs, refusals
 
 
-def _takes_effect_at_once(steps: Iterable[Step]) -> bool:
+def _takes_effect_at_once(steps: Iterable[ActionStep]) -> bool:
     """Tell whether none of the steps of a repair waits for a restart or is destructive."""
     return not any(step.waits or step.risk is Risk.DESTRUCTIVE for step in steps)
 
@@ -124,20 +124,20 @@ def _root_cause_id(reported: ReportedFinding, findings: Mapping[str, ReportedFin
 
 def _fit_into_room(
     repairs: Sequence[_Repair], cluster: Cluster, actions: Mapping[str, Action]
-) -> tuple[list[_Repair], list[DeclinedStep]]:
+) -> tuple[list[_Repair], list[RefusedStep]]:
     """Drop the repairs whose new replicas lack room on the servers or in their account, and those of their symptoms.
 
     Return the remaining repairs, and a refusal for each step that does not fit.
     """
-    all_steps: list[Step] = []
+    all_steps: list[ActionStep] = []
     for repair in repairs:
         all_steps.extend(repair.steps)
     shortage_by_step = lack_of_room(all_steps, cluster, actions)
 
-    refusals: list[DeclinedStep] = []
+    refusals: list[RefusedStep] = []
     for reported, _, steps in repairs:
         refusals.extend(
-            decline(reported, shortage_by_step[step], step.action) for step in steps if step in shortage_by_step
+            refuse_finding(reported, shortage_by_step[step], step.action) for step in steps if step in shortage_by_step
         )
     refused_ids = {refusal.finding for refusal in refusals}
     fitting = [repair for repair in repairs if refused_ids.isdisjoint((repair.reported.id, repair.root_id))]
@@ -174,17 +174,19 @@ def _number_steps(plan_name: str, repairs: Iterable[_Repair]) -> tuple[PlannedSt
     return tuple(numbered)
 
 
-def decline(reported: ReportedFinding, reason: str, action: str = "", causes: Causes = frozenset()) -> DeclinedStep:
+def refuse_finding(
+    reported: ReportedFinding, reason: str, action: str = "", causes: Causes = frozenset()
+) -> RefusedStep:
     """Return the entry of a plan that explains why a finding is not repaired."""
-    return DeclinedStep(reported.id, reported.code, reported.finding.title, action, reason, causes)
+    return RefusedStep(reported.id, reported.code, reported.finding.title, action, reason, causes)
 
 
-def decline_step(planned: PlannedStep, reason: str) -> DeclinedStep:
+def refuse_step(planned: PlannedStep, reason: str) -> RefusedStep:
     """Return the entry of a plan that explains why a step was taken out of it again."""
-    return DeclinedStep(finding=planned.finding, code=planned.code, problem=planned.problem, action="", reason=reason)
+    return RefusedStep(finding=planned.finding, code=planned.code, problem=planned.problem, action="", reason=reason)
 
 
-def lack_of_room(steps: Iterable[Step], cluster: Cluster, actions: Mapping[str, Action]) -> dict[Step, str]:
+def lack_of_room(steps: Iterable[ActionStep], cluster: Cluster, actions: Mapping[str, Action]) -> dict[ActionStep, str]:
     """Return the scaling steps for whose replicas the cluster has no room, each with the reason.
 
     The streams are judged one after another, and each one that fits leaves less room for the next.
@@ -204,7 +206,9 @@ def lack_of_room(steps: Iterable[Step], cluster: Cluster, actions: Mapping[str, 
     return shortages
 
 
-def _replica_changes(room: Room, steps_by_stream: Mapping[tuple[str, str], Sequence[Step]]) -> list[Change]:
+def _replica_changes(
+    room: Room, steps_by_stream: Mapping[tuple[str, str], Sequence[ActionStep]]
+) -> list[ReplicaChange]:
     """Return the replica count that the scaling steps want for each stream, with the buckets of Symphony first.
 
     If several steps scale one stream, the highest count wins. A stream is omitted if it already has that count, and
@@ -216,11 +220,11 @@ def _replica_changes(room: Room, steps_by_stream: Mapping[tuple[str, str], Seque
         replicas = max(int(step["replicas"]) for step in steps_by_stream[key])
         has_replicas_without_server = replicas > len(stream.nodes)
         if replicas != stream.replicas or has_replicas_without_server:
-            changes.append(Change(stream, replicas))
+            changes.append(ReplicaChange(stream, replicas))
     return changes
 
 
-def _rules_out(result: Verdict, step: Step) -> bool:
+def _rules_out(result: PreflightVerdict, step: ActionStep) -> bool:
     """Tell whether the ``result`` of the check for room forbids a scaling step.
 
     A provisional step was planned without the state of its stream, and is checked again once that state is known. So
@@ -235,7 +239,7 @@ def _symphony_buckets_first(account_and_stream: tuple[str, str]) -> int:
     return 0 if stream.startswith("KV_symphony_") else 1
 
 
-def is_same_step(confirmed: Step, fresh: Step) -> bool:
+def is_same_step(confirmed: ActionStep, fresh: ActionStep) -> bool:
     """Tell whether a step that was planned again is still the one that the operator has confirmed.
 
     A decision between copies of a stream shows their numbers of messages. It stays valid while clients write.
@@ -337,27 +341,27 @@ def repair_of(
     repair_access: RepairAccess,
     extra: Mapping[str, str],
     prediction: Prediction | None = None,
-) -> tuple[Step, ...] | DeclinedStep:
+) -> tuple[ActionStep, ...] | RefusedStep:
     """Try the remedies of a finding in turn, and return the steps of the first one that is accepted.
 
     If all are refused, return one of the refusals. If the finding has no remedy to try, return no steps. ``extra``
     are parameters from the user for all actions. All findings of a plan share one ``prediction``.
     """
-    refusals: list[DeclinedStep] = []
+    refusals: list[RefusedStep] = []
     for remedy in proposals(reported, extra.get("value_of", "")):
         if remedy.refused_action is not None:
             # the action would destroy data, so no other remedy is tried
             reason = ". ".join(remedy.blockers[0].lines) if remedy.blockers else remedy.text
-            refusals.append(decline(reported, reason, remedy.refused_action))
+            refusals.append(refuse_finding(reported, reason, remedy.refused_action))
             break
         steps = steps_of(remedy, cluster, actions, repair_access, extra, prediction)
         if not isinstance(steps, Refusal):
             return steps
-        refusals.append(decline(reported, steps.reason, remedy.action or PROCEDURE, steps.causes))
+        refusals.append(refuse_finding(reported, steps.reason, remedy.action or PROCEDURE, steps.causes))
     return _refusal_to_report(refusals) if refusals else ()
 
 
-def _refusal_to_report(refusals: Sequence[DeclinedStep]) -> DeclinedStep:
+def _refusal_to_report(refusals: Sequence[RefusedStep]) -> RefusedStep:
     """Return the first refusal of a remedy that names its own action, or else the first refusal of a procedure."""
     for refusal in refusals:
         if refusal.action != PROCEDURE:
@@ -372,7 +376,7 @@ def steps_of(
     repair_access: RepairAccess,
     extra: Mapping[str, str],
     prediction: Prediction | None = None,
-) -> tuple[Step, ...] | Refusal:
+) -> tuple[ActionStep, ...] | Refusal:
     """Return the steps for a remedy, with their side effects described, or the reason why it is refused.
 
     A remedy that names no action is planned by the generic action ``PROCEDURE``. Any remedy can be refused, in this
@@ -402,7 +406,7 @@ def steps_of(
 
 def _plan_with_action(
     remedy: Remedy, action: Action, cluster: Cluster, prediction: Prediction, extra: Mapping[str, str]
-) -> tuple[Step, ...] | Refusal:
+) -> tuple[ActionStep, ...] | Refusal:
     """Let an action plan the steps for a remedy, unless the state of the cluster or its containers forbid that.
 
     A remedy that names no action is a procedure, whose own steps become the parameters of the action. ``extra`` are
@@ -421,15 +425,15 @@ def _refusal_for_cluster_state(action: Action, prediction: Prediction) -> Refusa
 
     The refusal names the checks that report its cause, so that the operator knows what to repair first.
     """
-    reason = prediction.obstacle(needs_quorum=action.needs_quorum, repairs_identity=action.repairs_identity)
+    reason = prediction.refusal(needs_quorum=action.needs_quorum, repairs_identity=action.repairs_identity)
     if not reason:
         return None
     # if the action would be refused even without needing a quorum, the cause is the identity of the nodes
-    is_about_identity = prediction.obstacle(needs_quorum=False, repairs_identity=action.repairs_identity)
+    is_about_identity = prediction.refusal(needs_quorum=False, repairs_identity=action.repairs_identity)
     return Refusal(reason, OTHER_IDENTITY if is_about_identity else NODE_DOWN)
 
 
-def _with_costs_of_remedy(step: Step, remedy: Remedy, prediction: Prediction) -> Step | Refusal:
+def _with_costs_of_remedy(step: ActionStep, remedy: Remedy, prediction: Prediction) -> ActionStep | Refusal:
     """Add to a step what its stops and restarts cost, or refuse it if one of them endangers data.
 
     If the remedy names an action, that action runs instead of the remedy's own steps, so these cost nothing. Otherwise
@@ -443,7 +447,7 @@ def _with_costs_of_remedy(step: Step, remedy: Remedy, prediction: Prediction) ->
     return replace(with_costs, parts=remedy.parts)
 
 
-def _why_no_access(step: Step, remedy: Remedy, cluster: Cluster, repair_access: RepairAccess) -> str:
+def _why_no_access(step: ActionStep, remedy: Remedy, cluster: Cluster, repair_access: RepairAccess) -> str:
     """Return why the doctor cannot reach the files, the account or the services of a step; empty if it can."""
     if step.access is None:
         # a step without a NATS login works on files
@@ -457,7 +461,7 @@ def _why_no_access(step: Step, remedy: Remedy, cluster: Cluster, repair_access: 
     return _why_cannot_stop(uncontrolled, repair_access) if uncontrolled else ""
 
 
-def _why_no_file_access(step: Step, remedy: Remedy, cluster: Cluster, repair_access: RepairAccess) -> str:
+def _why_no_file_access(step: ActionStep, remedy: Remedy, cluster: Cluster, repair_access: RepairAccess) -> str:
     """Return why the doctor cannot change the file of a step, or read the node that it copies from; empty if it can."""
     edited_node = dict(step.parameters).get("node")
     source_node = dict(remedy.parameters).get("from")
@@ -467,7 +471,9 @@ def _why_no_file_access(step: Step, remedy: Remedy, cluster: Cluster, repair_acc
     return _why_file_unchangeable(step, cluster)
 
 
-def _with_jwt_notes(step: Step, action: Action | None, repair_access: RepairAccess, cluster: Cluster) -> Step:
+def _with_jwt_notes(
+    step: ActionStep, action: Action | None, repair_access: RepairAccess, cluster: Cluster
+) -> ActionStep:
     """Add notes to a step's changes if it needs a temporary signing key, or pushes a JWT itself."""
     notes = []
     if step.access is not None and not repair_access.has_key(step.access.account, cluster):
@@ -487,7 +493,7 @@ def _why_files_unreachable(name: str, cluster: Cluster) -> str:
     return f"{reason}. On that machine, run the commands of the finding, or the doctor"
 
 
-def _why_file_unchangeable(step: Step, cluster: Cluster) -> str:
+def _why_file_unchangeable(step: ActionStep, cluster: Cluster) -> str:
     """Return why the file of a step cannot be changed in its container; empty if no reason is known."""
     parameters = dict(step.parameters)
     node = cluster.node(parameters.get("node", ""))
@@ -505,7 +511,7 @@ def _why_not_in_containers(remedy: Remedy, cluster: Cluster) -> str:
     The reason can be unknown volumes, a file that cannot be changed in its volume, or files that a container would
     lose.
     """
-    renderer = Renderer(cluster)
+    renderer = RemedyRenderer(cluster)
     for step in remedy.procedure:
         node = cluster.node(step.node or "")
         if node is None or not is_in_container(node):
@@ -517,7 +523,7 @@ def _why_not_in_containers(remedy: Remedy, cluster: Cluster) -> str:
                 if reason := why_unchangeable(node.pod.value, renderer.path(node.name, file)):
                     return reason
     # the renderer follows the steps, and finds the files that they would lose
-    return renderer.obstacle(remedy.procedure)
+    return renderer.refusal(remedy.procedure)
 
 
 def _why_cannot_stop(names: list[str], repair_access: RepairAccess) -> str:
@@ -528,21 +534,21 @@ def _why_cannot_stop(names: list[str], repair_access: RepairAccess) -> str:
     return f"the directory of {', '.join(sorted(names))} is missing. Use {node_options()}"
 
 
-def _with_costs(step: Step, prediction: Prediction, procedure: Iterable[AnyStep]) -> Step | Refusal:
+def _with_costs(step: ActionStep, prediction: Prediction, procedure: Iterable[AnyStep]) -> ActionStep | Refusal:
     """Add to a step's changes the streams that suffer when it stops, restarts or removes nodes.
 
     The operations are those of the step itself, of the commands that must follow it, and of the ``procedure`` that it
     executes. If one endangers data, refuse the step.
     """
-    follow_up_steps = typed(step.afterwards)
-    nodes_by_operation = operations((*follow_up_steps, *procedure))
+    follow_up_steps = to_typed_steps(step.afterwards)
+    nodes_by_operation = nodes_by_operation_of((*follow_up_steps, *procedure))
     if step.operation is not None:
         other_nodes = nodes_by_operation.get(step.operation, ())
         nodes_by_operation[step.operation] = (*other_nodes, *step.targets)
     costs = []
     for operation, nodes in nodes_by_operation.items():
         forecast = prediction.forecast(operation, nodes)
-        if reason := objection(operation, forecast):
+        if reason := refusal_of_forecast(operation, forecast):
             return Refusal(reason)
         streams = dict.fromkeys(stream.name for stream in prediction.affected(operation, nodes))
         if streams:

@@ -10,7 +10,7 @@ from typing import cast
 
 from symphony_doctor.changes.safety_net import StartProtectionState, StartRisks
 from symphony_doctor.derivation.node_files import compose_files
-from symphony_doctor.model.action import ActionIO, RepairRefused, Step
+from symphony_doctor.model.action import ActionIO, ActionStep, RepairRefused
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.plan import UNNUMBERED
 from symphony_doctor.operations.places import locate
@@ -25,7 +25,7 @@ from symphony_doctor.safety.risky_start import changed_in_place
 from symphony_doctor.sources.remote.host import split_location
 
 
-class Rehearsal:
+class DryRun:
     """Dry runs of steps on one snapshot. Each raises the step's refusal, or ``NodeFailed`` for an unreadable node."""
 
     def __init__(self, cluster: Cluster, shells: Mapping[str, NodeShell]) -> None:
@@ -35,7 +35,7 @@ class Rehearsal:
         self._risks = StartRisks(StartProtectionState())
         self._risks.state.note(cluster)
 
-    async def procedure(self, step: Step) -> None:
+    async def procedure(self, step: ActionStep) -> None:
         """Check that a procedure can compose and replace its files, and has room for its copies and restore points.
 
         A step of another action passes.
@@ -50,7 +50,7 @@ class Rehearsal:
         for name in sorted(changed_nodes):
             await self.start(name, is_changed=True, changed_with=changed_nodes)
 
-    async def edit(self, step: Step) -> None:
+    async def edit(self, step: ActionStep) -> None:
         """Compute the edit of a configuration file, and check that the file can be replaced."""
         await read_and_edit(step, self._action_io)
         _, path = split_location(step["path"])

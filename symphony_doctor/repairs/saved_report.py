@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from symphony_doctor.errors import InputError
 from symphony_doctor.formats.position import NOT_JSON
 from symphony_doctor.model.evidence import Missing
-from symphony_doctor.model.plan import DeclinedStep
+from symphony_doctor.model.plan import RefusedStep
 from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.sources.files.reading import read_text
 
@@ -52,14 +52,14 @@ def read_saved(path: Path) -> SavedReport:
     return saved
 
 
-def limit_to_saved(report: Report, saved: SavedReport) -> tuple[Report, tuple[DeclinedStep, ...]]:
+def limit_to_saved(report: Report, saved: SavedReport) -> tuple[Report, tuple[RefusedStep, ...]]:
     """Limit a fresh report to the findings of a saved report that still need the same repair.
 
     Return the limited report, and a refusal for each saved finding whose repair no longer applies.
     """
     fresh_findings = {reported.id: reported for reported in report.findings}
     selected_ids: set[str] = set()
-    refusals: list[DeclinedStep] = []
+    refusals: list[RefusedStep] = []
     for finding in saved.findings:
         refusal = _refusal_of(finding, fresh_findings.get(finding.id), saved.generated_at)
         if refusal is None:
@@ -70,7 +70,7 @@ def limit_to_saved(report: Report, saved: SavedReport) -> tuple[Report, tuple[De
     return replace(report, findings=findings), tuple(refusals)
 
 
-def _refusal_of(finding: _Finding, fresh: ReportedFinding | None, saved_at: str) -> DeclinedStep | None:
+def _refusal_of(finding: _Finding, fresh: ReportedFinding | None, saved_at: str) -> RefusedStep | None:
     """Return why the repair of a saved finding no longer applies; ``None`` if it does, or if the finding had none.
 
     ``fresh`` is the same finding in a new diagnosis, or ``None`` if it is gone.
@@ -84,7 +84,7 @@ def _refusal_of(finding: _Finding, fresh: ReportedFinding | None, saved_at: str)
         return None
     else:
         reason = f"the cluster changed since the report of {saved_at}: it now needs a different repair"
-    return DeclinedStep(finding=finding.id, code=finding.code, problem=finding.title, action=action, reason=reason)
+    return RefusedStep(finding=finding.id, code=finding.code, problem=finding.title, action=action, reason=reason)
 
 
 def _first_action(finding: _Finding) -> tuple[str | None, dict[str, str]]:

@@ -13,17 +13,17 @@ from symphony_doctor.jetstream.concurrency import for_each
 from symphony_doctor.jetstream.errors import FAILURES
 from symphony_doctor.jetstream.ledger import Ledger, record_stream
 from symphony_doctor.model.action import RepairFailed, RepairRefused
-from symphony_doctor.model.scaling_mark import mark_of
+from symphony_doctor.model.scaling_mark import scaling_note_of
 from symphony_doctor.model.words import plural
-from symphony_doctor.safety.ledger import Difference, Kind, Record, StreamCopy
+from symphony_doctor.safety.ledger import DifferenceKind, LedgerDifference, LedgerRecord, StreamCopy
 
-_CURED_BY_FEWER_REPLICAS = frozenset({Kind.FULL, Kind.MESSAGES, Kind.POSITION})
+_CURED_BY_FEWER_REPLICAS = frozenset({DifferenceKind.FULL, DifferenceKind.MESSAGES, DifferenceKind.POSITION})
 _MAX_SHOWN_DIFFERENCES = 3
 _AGREE_SECONDS = 5.0
 """Seconds in which replicas that are in use must agree."""
 
 
-class Audit(Struct, frozen=True):
+class ScalingAudit(Struct, frozen=True):
     """The result of the comparison for one stream. ``differences`` are those that remain."""
 
     message: str
@@ -40,7 +40,7 @@ class ScalingGuard:
         ``reached_limits`` are the storage limits that were already reached before any scaling.
         """
         self.ledger = ledger
-        self._empty_record = Record(account, (), reached_limits)
+        self._empty_record = LedgerRecord(account, (), reached_limits)
         """the account's state before the scaling, without streams; each comparison adds those that it needs"""
         self._before: dict[str, StreamCopy] = {}
         """by stream name, its state before the scaling"""
@@ -64,7 +64,7 @@ class ScalingGuard:
             differences = await quick_ledger.compare(self._record_of([before]), {})
             for difference in differences:
                 # refuse if a server's replica could not be compared, or if the leader's is the incomplete one
-                is_replica_unknown = difference.server and difference.kind is Kind.UNKNOWN
+                is_replica_unknown = difference.server and difference.kind is DifferenceKind.UNKNOWN
                 if difference.leader_lacks or is_replica_unknown:
                     raise RepairRefused(f"{difference.text}. Only the leader's copy is sure to stay")
         self._before[stream] = before
@@ -79,7 +79,7 @@ class ScalingGuard:
 
     async def audit(
         self, streams: Iterable[str], *, failed: Collection[str] = (), rolls_back: bool = False
-    ) -> dict[str, Audit]:
+    ) -> dict[str, ScalingAudit]:
         """Compare recorded streams after their steps, and repair differences. Return the results by stream.
 
         Streams whose step ``failed`` without changing them are skipped. With ``rolls_back``, a stream loses its new
@@ -99,8 +99,8 @@ class ScalingGuard:
         return audits
 
     async def _roll_back_all(
-        self, streams: Sequence[StreamCopy], differences: Sequence[Difference], audits: Mapping[str, Audit]
-    ) -> dict[str, Audit]:
+        self, streams: Sequence[StreamCopy], differences: Sequence[LedgerDifference], audits: Mapping[str, ScalingAudit]
+    ) -> dict[str, ScalingAudit]:
         """Remove the new replicas of those streams for which that helps, and compare them again.
 
         ``streams`` are the states before the scaling. ``differences`` and ``audits``, by stream name, are the results
@@ -123,23 +123,23 @@ class ScalingGuard:
             message = f"{cause}; the stream has {plural(replicas, 'replica')} again"
             remaining = self._audit_of(_concerning(differences_after, stream.name)).differences
             if remaining:
-                new_audits[stream.name] = Audit(f"{message}, but {remaining[0]}", remaining)
+                new_audits[stream.name] = ScalingAudit(f"{message}, but {remaining[0]}", remaining)
             else:
-                new_audits[stream.name] = Audit(message, is_rolled_back=True)
+                new_audits[stream.name] = ScalingAudit(message, is_rolled_back=True)
         return new_audits
 
-    def _record_of(self, streams: Iterable[StreamCopy]) -> Record:
+    def _record_of(self, streams: Iterable[StreamCopy]) -> LedgerRecord:
         """Return the account's state before the scaling, with only these streams, for a comparison by the ledger."""
         return replace(self._empty_record, streams=tuple(streams))
 
-    def _audit_of(self, differences: Sequence[Difference]) -> Audit:
+    def _audit_of(self, differences: Sequence[LedgerDifference]) -> ScalingAudit:
         """Summarise the differences of one stream. If it has none, state how much was compared."""
         if differences:
             texts = tuple(dict.fromkeys(difference.text for difference in differences))
-            return Audit("; ".join(texts[:_MAX_SHOWN_DIFFERENCES]), texts)
+            return ScalingAudit("; ".join(texts[:_MAX_SHOWN_DIFFERENCES]), texts)
         if self.ledger.servers is None:
-            return Audit("only its leader was compared: the others need system-account credentials")
-        return Audit("messages and consumers were compared on each")
+            return ScalingAudit("only its leader was compared: the others need system-account credentials")
+        return ScalingAudit("messages and consumers were compared on each")
 
     async def _has_changed(self, stream: str) -> bool:
         """Tell whether a stream has changed since it was recorded. True if it cannot be read.
@@ -149,12 +149,12 @@ class ScalingGuard:
         before = self._before[stream]
         with suppress(RepairFailed):
             info = await self.ledger.account.stream(stream, _AGREE_SECONDS)
-            current = (info.replicas, info.members, mark_of(info.config))
-            recorded = (before.config["num_replicas"], len(before.members), mark_of(before.config))
+            current = (info.replicas, info.members, scaling_note_of(info.config))
+            recorded = (before.config["num_replicas"], len(before.members), scaling_note_of(before.config))
             return current != recorded
         return True
 
-    async def _roll_back(self, before: StreamCopy, differences: Sequence[Difference]) -> bool:
+    async def _roll_back(self, before: StreamCopy, differences: Sequence[LedgerDifference]) -> bool:
         """Remove the new replicas of a stream, if that helps and the remaining one is complete. Return true if done.
 
         ``before`` is its state before the scaling, and ``differences`` are the deviations from that state afterwards.
@@ -165,7 +165,7 @@ class ScalingGuard:
         if not was_scaled_up or kinds.isdisjoint(_CURED_BY_FEWER_REPLICAS):
             return False
         # every server was compared, and the only difference is a limit that is reached
-        are_all_replicas_complete = kinds == {Kind.FULL} and self.ledger.servers is not None
+        are_all_replicas_complete = kinds == {DifferenceKind.FULL} and self.ledger.servers is not None
         try:
             if not are_all_replicas_complete:
                 # the leader's replica stays, so a server with a complete one must lead
@@ -174,11 +174,11 @@ class ScalingGuard:
                     return False
             await scaling.scale(self.ledger.account, before.name, former_replicas)
         except FAILURES as error:
-            self.ledger.tell(f"stream {before.name} was not rolled back: {error}")
+            self.ledger.notify(f"stream {before.name} was not rolled back: {error}")
             return False
         return True
 
 
-def _concerning(differences: Iterable[Difference], stream: str) -> list[Difference]:
+def _concerning(differences: Iterable[LedgerDifference], stream: str) -> list[LedgerDifference]:
     """Return the differences of one stream, and those that name no stream and so concern all."""
     return [difference for difference in differences if difference.stream in {stream, ""}]

@@ -15,9 +15,9 @@ from msgspec.structs import asdict
 
 from symphony_doctor import atomic_files, polling
 from symphony_doctor.changes.access import RepairAccess
-from symphony_doctor.changes.journal import StepRecord
-from symphony_doctor.changes.session import Change, ChangeSession
-from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.changes.journal import StepJournal
+from symphony_doctor.changes.session import ChangeSession, ConfirmedChange
+from symphony_doctor.jetstream.client import JetStreamClient
 from symphony_doctor.model import timing
 from symphony_doctor.model.action import ActionIO, RepairFailed, RepairRefused, RepairUncertain
 from symphony_doctor.model.cluster import Cluster
@@ -36,13 +36,13 @@ Compose = Callable[[Sequence[NodeShell], int], Awaitable[Sequence[Mapping[str, b
 that keep their identity."""
 
 
-Join = Callable[[Change, Sequence[NodeShell]], Awaitable[str]]
+Join = Callable[[ConfirmedChange, Sequence[NodeShell]], Awaitable[str]]
 """A function that makes a cluster of nodes, and returns the result."""
 
-Restore = Callable[[Change, ActionIO, Sequence[str]], Awaitable[str]]
+Restore = Callable[[ConfirmedChange, ActionIO, Sequence[str]], Awaitable[str]]
 """A function that starts the named nodes, restores the streams in all restore points, and returns the result."""
 
-Remove = Callable[[Change, str], Awaitable[str]]
+Remove = Callable[[ConfirmedChange, str], Awaitable[str]]
 """A function that removes a stopped node from the meta group and from its streams, and returns the result."""
 
 SavedFiles = Callable[[str, str, str], Awaitable[Mapping[str, bytes]]]
@@ -95,10 +95,10 @@ class StepIO(ActionRequests):
 
     def __init__(
         self,
-        client: JetStream | None,
-        change: Change,
+        client: JetStreamClient | None,
+        change: ConfirmedChange,
         access: RepairAccess,
-        record: StepRecord,
+        record: StepJournal,
         *,
         stopped_together: Sequence[str] = (),
         stops_are_gated: bool = False,
@@ -169,7 +169,7 @@ class StepIO(ActionRequests):
             await self._stop(name)
         if action in {"start", "restart"}:
             self._stopped.discard(name)
-            accepted_risks = self._gate_at_start.consent_to_start(name)
+            accepted_risks = self._gate_at_start.accepted_risks_of_start(name)
             await self._change.start(self.node(name), accepted_risks, is_changed=name in self._changed_nodes)
 
     def has_failed_to_start(self, name: str) -> bool:
@@ -195,7 +195,7 @@ class StepIO(ActionRequests):
         # stops nodes together.
         is_gated = self._stops_are_gated and not self._stopped_together
         down_afterwards = sorted({*self._stopped, *names})
-        accepted_risks = self._gate_at_start.consent_to_step(down_afterwards, is_gated=is_gated)
+        accepted_risks = self._gate_at_start.accepted_risks_of_step(down_afterwards, is_gated=is_gated)
         await self._change.stop([self.node(node_name) for node_name in names], accepted_risks)
         self._stopped.update(names)
 
@@ -221,7 +221,7 @@ class StepIO(ActionRequests):
 
     async def compare_restore_points(self) -> Collection[str]:
         """Compare the restore points of all nodes with their stores. Return the nodes on which one stays."""
-        return await self._change.net.settle(shells_with_points(self._change.session))
+        return await self._change.start_protection.settle(shells_with_points(self._change.session))
 
     async def restore_streams(self, nodes: Sequence[str]) -> str:
         """Restore the streams in all restore points. First keep the unassigned streams of ``nodes``, and start them."""

@@ -8,27 +8,27 @@ from itertools import chain
 from msgspec import Struct
 
 from symphony_doctor.changes.session import ChangeSession
-from symphony_doctor.model.action import Action, Step
+from symphony_doctor.model.action import Action, ActionStep
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import doctor_command
 from symphony_doctor.model.finding import Severity
-from symphony_doctor.model.plan import Outcome, PlannedStep, Verdict
+from symphony_doctor.model.plan import PlannedStep, StepOutcome, StepVerdict
 from symphony_doctor.model.reason import SLOW_READS
-from symphony_doctor.model.report import Report, ReportedFinding, Status
+from symphony_doctor.model.report import CheckStatus, Report, ReportedFinding
 from symphony_doctor.model.steps import Restart
-from symphony_doctor.repairs.scaling_guard import Audit
+from symphony_doctor.repairs.scaling_guard import ScalingAudit
 from symphony_doctor.safety.rollouts import awaiting_rollout
 
 _MAX_LISTED_ERRORS = 3
 
 
-class AppliedStep(Struct, frozen=True):
+class UnverifiedStep(Struct, frozen=True):
     """A step that was applied but is not verified yet. With ``has_failed``, its action's message is an error."""
 
     planned: PlannedStep
     message: str
     has_failed: bool = False
-    audit: Audit | None = None
+    audit: ScalingAudit | None = None
     """the comparison of its stream before and after, if the step scaled one"""
     losses: str = ""
     """the data that servers have deleted after the step started them, and where its copy is"""
@@ -36,13 +36,13 @@ class AppliedStep(Struct, frozen=True):
 
 async def verify_batch(
     session: ChangeSession,
-    batch: Sequence[AppliedStep],
+    batch: Sequence[UnverifiedStep],
     action: Action,
     *,
     report_before: Report,
     cluster_before: Cluster,
     seconds: float,
-) -> list[Outcome]:
+) -> list[StepOutcome]:
     """Wait at most ``seconds`` for applied steps to take effect, and return the outcome of each step, in order.
 
     An outcome depends on whether the step's finding is gone, and whether there are new errors. ``report_before`` and
@@ -63,7 +63,7 @@ async def verify_batch(
 
 
 async def _wait_for_effect(
-    session: ChangeSession, steps: Sequence[AppliedStep], new_errors: _NewErrors, seconds: float
+    session: ChangeSession, steps: Sequence[UnverifiedStep], new_errors: _NewErrors, seconds: float
 ) -> None:
     """Repeat the diagnosis until the findings of these steps are gone and no new error exists, for at most ``seconds``.
 
@@ -87,7 +87,7 @@ def _describe_new_errors(findings: Iterable[ReportedFinding], new_errors: _NewEr
     return "; ".join(f"{error.code} {error.finding.title}" for error in errors[:_MAX_LISTED_ERRORS])
 
 
-def _outcome_of(applied: AppliedStep, action: Action, *, is_finding_gone: bool, new_errors: str) -> Outcome:
+def _outcome_of(applied: UnverifiedStep, action: Action, *, is_finding_gone: bool, new_errors: str) -> StepOutcome:
     """Return the outcome of an applied step. ``new_errors`` lists the errors that appeared after it.
 
     Harm counts first: data that a started server has deleted, a scaled stream whose audit found differences, or new
@@ -95,22 +95,22 @@ def _outcome_of(applied: AppliedStep, action: Action, *, is_finding_gone: bool, 
     """
     planned = applied.planned
     if applied.losses:
-        return Outcome(planned, Verdict.WORSE, f"{applied.message}; {applied.losses}")
+        return StepOutcome(planned, StepVerdict.WORSE, f"{applied.message}; {applied.losses}")
     audit = applied.audit
     if audit is not None and audit.is_rolled_back:
-        return Outcome(planned, Verdict.ROLLED_BACK, audit.message)
+        return StepOutcome(planned, StepVerdict.ROLLED_BACK, audit.message)
     if audit is not None and audit.differences:
         message = f"{applied.message}; {audit.message}. {_rollback_advice(planned, action)}"
-        return Outcome(planned, Verdict.WORSE, message, audit.differences)
+        return StepOutcome(planned, StepVerdict.WORSE, message, audit.differences)
 
     message = _message_with_clean_audit(applied, is_finding_gone=is_finding_gone)
     if new_errors:
         advice = _rollback_advice(planned, action)
-        return Outcome(planned, Verdict.WORSE, f"{message}; new findings: {new_errors}. {advice}")
-    return Outcome(planned, _verdict_without_harm(applied, is_finding_gone=is_finding_gone), message)
+        return StepOutcome(planned, StepVerdict.WORSE, f"{message}; new findings: {new_errors}. {advice}")
+    return StepOutcome(planned, _verdict_without_harm(applied, is_finding_gone=is_finding_gone), message)
 
 
-def _message_with_clean_audit(applied: AppliedStep, *, is_finding_gone: bool) -> str:
+def _message_with_clean_audit(applied: UnverifiedStep, *, is_finding_gone: bool) -> str:
     """Return a step's message followed by that of its audit, if any. Omit the audit if the step failed to repair."""
     has_failed_to_repair = applied.has_failed and not is_finding_gone
     if applied.audit is None or has_failed_to_repair:
@@ -118,7 +118,7 @@ def _message_with_clean_audit(applied: AppliedStep, *, is_finding_gone: bool) ->
     return f"{applied.message}; {applied.audit.message}"
 
 
-def _verdict_without_harm(applied: AppliedStep, *, is_finding_gone: bool) -> Verdict:
+def _verdict_without_harm(applied: UnverifiedStep, *, is_finding_gone: bool) -> StepVerdict:
     """Return the verdict of a step that caused no loss and no new error.
 
     A step that reported a failure still counts as a success if its finding is gone, unless it stops nodes: it may then
@@ -126,12 +126,12 @@ def _verdict_without_harm(applied: AppliedStep, *, is_finding_gone: bool) -> Ver
     """
     step = applied.planned.step
     if applied.has_failed and (step.stops or not is_finding_gone):
-        return Verdict.FAILED
+        return StepVerdict.FAILED
     if not is_finding_gone:
-        return Verdict.WRITTEN if step.waits else Verdict.NOT_FIXED
+        return StepVerdict.WRITTEN if step.waits else StepVerdict.NOT_FIXED
     # the file is right, but a server that still runs with the former file is not repaired until it restarts
     needs_restart = step.waits and step.afterwards
-    return Verdict.WRITTEN if needs_restart else Verdict.FIXED
+    return StepVerdict.WRITTEN if needs_restart else StepVerdict.FIXED
 
 
 def _rollback_advice(planned: PlannedStep, action: Action) -> str:
@@ -155,7 +155,9 @@ def has_unread_files(planned: PlannedStep, report: Report) -> bool:
 class _NewErrors:
     """Recognises the errors for which some steps of one action are to blame."""
 
-    def __init__(self, steps: Sequence[Step], action: Action, report_before: Report, cluster_before: Cluster) -> None:
+    def __init__(
+        self, steps: Sequence[ActionStep], action: Action, report_before: Report, cluster_before: Cluster
+    ) -> None:
         """Note the facts from before the ``steps`` that can clear them of the blame for a later error."""
         self._earlier_ids = {reported.id for reported in report_before.findings}
         self._severities = {result.code: result.severity for result in report_before.results}
@@ -200,7 +202,7 @@ class _NewErrors:
         return reported.finding.severity or self._severities.get(reported.code) or reported.severity
 
 
-def _nodes_to_restart_for_accounts(steps: Iterable[Step]) -> set[str | None]:
+def _nodes_to_restart_for_accounts(steps: Iterable[ActionStep]) -> set[str | None]:
     """Return the nodes that must restart before the steps that change an account take effect."""
     nodes: set[str | None] = set()
     for step in steps:
@@ -212,10 +214,10 @@ def _nodes_to_restart_for_accounts(steps: Iterable[Step]) -> set[str | None]:
 class RevealedFaults:
     """Recognises the faults that some steps have only made visible."""
 
-    def __init__(self, steps: Sequence[Step], report_before: Report, cluster_before: Cluster) -> None:
+    def __init__(self, steps: Sequence[ActionStep], report_before: Report, cluster_before: Cluster) -> None:
         """Note the checks that were skipped before the steps, and the nodes with errors that the steps do not stop."""
         self._cluster_before = cluster_before
-        self._skipped_codes = {result.code for result in report_before.results_of(Status.SKIPPED)}
+        self._skipped_codes = {result.code for result in report_before.results_of(CheckStatus.SKIPPED)}
         self._faulty_nodes: set[str] = set()
         for reported in report_before.findings:
             if reported.severity >= Severity.ERROR:

@@ -14,7 +14,7 @@ WIDTH: Final = 80
 """The columns of a terminal that does not report its width."""
 
 
-class Renderer(Protocol):
+class ReportRenderer(Protocol):
     """A function that turns a report into a document. It ignores the options that its format does not use.
 
     ``verbosity`` is -1 for one line, 0 for the usual report, and 1 or more for all details.
@@ -24,7 +24,7 @@ class Renderer(Protocol):
         """Return the document, with a line feed at its end."""
 
 
-def _renderer(function: str, *used_options: str) -> Renderer:
+def _renderer(function: str, *used_options: str) -> ReportRenderer:
     """Return a renderer that imports ``MODULE:FUNCTION`` of this package, and passes on the ``used_options``."""
     module, _, name = function.partition(":")
 
@@ -36,7 +36,7 @@ def _renderer(function: str, *used_options: str) -> Renderer:
     return render
 
 
-FORMATS: Final[Mapping[str, Renderer]] = MappingProxyType(
+FORMATS: Final[Mapping[str, ReportRenderer]] = MappingProxyType(
     {
         "terminal": _renderer("text.screen:to_screen", "width", "color", "verbosity"),
         "json": _renderer("json_v1:to_json"),

@@ -44,7 +44,7 @@ def differences(texts: Sequence[str]) -> list[tuple[str, ...]]:
     return list(dict.fromkeys(words for words in places if len(set(words)) > 1))
 
 
-def on_all(texts: Sequence[str]) -> str:
+def merge_node_names(texts: Sequence[str]) -> str:
     """Merge texts that differ only in one "on NODE" into one text that names all the nodes.
 
     "Restart it on a" and "Restart it on b" give one text with a list of a and b. Equal texts give that text. Return an
@@ -67,7 +67,7 @@ def one_sentence(texts: Sequence[str]) -> str:
     has_duplicates = len(set(texts)) < len(texts)  # such as streams of one name in several accounts
     if has_duplicates:
         return with_others(texts[0], len(texts) - 1)
-    if merged := on_all(texts):
+    if merged := merge_node_names(texts):
         return merged
     names_in_first, *names_in_others = zip(*differences(texts), strict=True)
     others = [f"{name} ({', '.join(rest)})" if rest else name for name, *rest in names_in_others]

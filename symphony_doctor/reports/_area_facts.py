@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.model.overview import CopyState, NodeState, NodeView, Overview, Placement, RouteState
 from symphony_doctor.model.policy import SYSTEM_BUCKETS
-from symphony_doctor.model.report import Report, Status
+from symphony_doctor.model.report import CheckStatus, Report
 from symphony_doctor.reports._words import duration, listing, plural
 
 
@@ -28,7 +28,7 @@ class Count(Struct, frozen=True):
     replicas: int | None = None
 
 
-class Fact(Struct, frozen=True):
+class AreaFact(Struct, frozen=True):
     """A statement about an area. Only one that ``is_complete`` earns a check mark."""
 
     text: str
@@ -36,13 +36,13 @@ class Fact(Struct, frozen=True):
     count: Count | None = None
 
 
-def fact_of(area: str, report: Report) -> Fact | None:
+def fact_of(area: str, report: Report) -> AreaFact | None:
     """Return a statement about an area without findings; ``None`` if the evidence supports none."""
     describe = _DESCRIBERS.get(area)
     return describe(report) if describe else None
 
 
-def _nodes(report: Report) -> Fact | None:
+def _nodes(report: Report) -> AreaFact | None:
     """State how many nodes are up, and whether there can be further nodes. Return ``None`` if none is up.
 
     ``count`` repeats the text as numbers: the nodes that are up, all nodes, and whether there can be more.
@@ -53,10 +53,10 @@ def _nodes(report: Report) -> Fact | None:
         return None
     if len(nodes) == 1 and _may_have_peers(report):
         count = Count("nodes-up", 1, 1, is_partial=True)
-        return Fact(f"{_node_group([nodes[0].name])} is up; its peers are unknown", is_complete=False, count=count)
+        return AreaFact(f"{_node_group([nodes[0].name])} is up; its peers are unknown", is_complete=False, count=count)
     if len(running) == len(nodes) and _may_miss_down_nodes(report):
         count = Count("nodes-up", len(running), len(nodes), is_partial=True)
-        return Fact(f"{len(running)} are up; there may be others", is_complete=False, count=count)
+        return AreaFact(f"{len(running)} are up; there may be others", is_complete=False, count=count)
     return _share_of_running_nodes(running, nodes)
 
 
@@ -71,7 +71,7 @@ def _may_miss_down_nodes(report: Report) -> bool:
     return report.has_unread_config and not has_member_list
 
 
-def _share_of_running_nodes(running: Sequence[NodeView], nodes: Sequence[NodeView]) -> Fact:
+def _share_of_running_nodes(running: Sequence[NodeView], nodes: Sequence[NodeView]) -> AreaFact:
     """State that, say, ``2 of 3 are up``. Add the nodes whose state is unknown, or else the running versions."""
     verb = "is" if len(running) == 1 else "are"
     text = f"{len(running)} of {len(nodes)} {verb} up"
@@ -81,49 +81,51 @@ def _share_of_running_nodes(running: Sequence[NodeView], nodes: Sequence[NodeVie
     elif versions := {node.version for node in running if node.version}:
         text += f"; nats-server {listing(sorted(versions), 3)}"
     count = Count("nodes-up", len(running), len(nodes), is_partial=bool(unknown_nodes))
-    return Fact(text, is_complete=len(running) == len(nodes), count=count)
+    return AreaFact(text, is_complete=len(running) == len(nodes), count=count)
 
 
-def _configuration(report: Report) -> Fact | None:
+def _configuration(report: Report) -> AreaFact | None:
     if _nodes_agree(report, "CF001", "CF008", "CF009", "RT001", "RT004"):
-        return Fact("the files of all nodes are valid, and agree")
+        return AreaFact("the files of all nodes are valid, and agree")
     return _local_fact(report, "CF001", "the files are valid")
 
 
-def _identity(report: Report) -> Fact | None:
+def _identity(report: Report) -> AreaFact | None:
     """State that the nodes share their identity, or that too few files were read to compare it."""
     if _nodes_agree(report, "ID001", "ID002"):
-        return Fact("all nodes have the same operator and system account")
+        return AreaFact("all nodes have the same operator and system account")
     read_nodes = [node.name for node in report.nodes if "files" in node.sources]
     if 0 < len(read_nodes) < len(report.nodes):
         extent = "not compared" if len(read_nodes) == 1 else "partly compared"
-        return Fact(f"{extent}: only the files of {_node_group(read_nodes)} were read", is_complete=False)
+        return AreaFact(f"{extent}: only the files of {_node_group(read_nodes)} were read", is_complete=False)
     return None
 
 
-def _routes(report: Report) -> Fact | None:
+def _routes(report: Report) -> AreaFact | None:
     """State how many pairs of nodes are connected, or else that their routes are at least configured."""
     routes = report.overview.routes
     open_count = sum(route.state in {RouteState.OPEN, RouteState.LEARNED} for route in routes)
     if routes and open_count == len(routes):
-        return Fact("each node is connected to all others", count=Count("connected-pairs", open_count, len(routes)))
+        return AreaFact("each node is connected to all others", count=Count("connected-pairs", open_count, len(routes)))
     if open_count:
         count = Count("connected-pairs", open_count, len(routes), is_partial=True)
-        return Fact(f"{open_count} of {len(routes)} pairs of nodes report a connection", is_complete=False, count=count)
+        return AreaFact(
+            f"{open_count} of {len(routes)} pairs of nodes report a connection", is_complete=False, count=count
+        )
     if _nodes_agree(report, "RT002"):
-        return Fact("configured on all nodes; no server reported its connections", is_complete=False)
+        return AreaFact("configured on all nodes; no server reported its connections", is_complete=False)
     return None
 
 
-def _accounts(report: Report) -> Fact | None:
+def _accounts(report: Report) -> AreaFact | None:
     if _nodes_agree(report, "AC001", "AC002", "AC003"):
-        return Fact("all nodes have the same valid JWTs")
+        return AreaFact("all nodes have the same valid JWTs")
     if _nodes_agree(report, "AC001"):
-        return Fact("no node lacks a JWT")
+        return AreaFact("no node lacks a JWT")
     return _local_fact(report, "AC003", "the JWTs are valid")
 
 
-def _streams(report: Report) -> Fact | None:
+def _streams(report: Report) -> AreaFact | None:
     """State how many streams have a leader, and whether their replicas are current.
 
     If no leader reported its state, the statement rests on the files. Return ``None`` if these show nothing either.
@@ -133,13 +135,13 @@ def _streams(report: Report) -> Fact | None:
     if not led_streams:
         # JS002 is the check for replicas whose files are missing
         if streams and _nodes_agree(report, "JS002"):
-            return Fact("all replicas have their files; no leader reported its state", is_complete=False)
+            return AreaFact("all replicas have their files; no leader reported its state", is_complete=False)
         return None
     is_partial = len(led_streams) < len(streams) or report.overview.may_lack_streams
     return _fact_on_led_streams(led_streams, is_partial=is_partial)
 
 
-def _fact_on_led_streams(streams: list[Placement], *, is_partial: bool) -> Fact:
+def _fact_on_led_streams(streams: list[Placement], *, is_partial: bool) -> AreaFact:
     """State what some streams with a leader have, as in ``35 streams have 3 current replicas``.
 
     ``is_partial`` means that there may be further streams. The fact counts as complete if every replica is current or
@@ -155,7 +157,7 @@ def _fact_on_led_streams(streams: list[Placement], *, is_partial: bool) -> Fact:
         text += "; others unknown"
     # the same statement as numbers: how many streams of how many, and the replicas of each
     count = Count("led-streams", len(streams), len(streams), is_partial, common_replica_count)
-    return Fact(text, is_complete=replica_states <= {*_CURRENT, CopyState.LAGGING}, count=count)
+    return AreaFact(text, is_complete=replica_states <= {*_CURRENT, CopyState.LAGGING}, count=count)
 
 
 def _common_condition(streams: list[Placement], replica_states: set[CopyState]) -> tuple[str, int | None]:
@@ -178,7 +180,7 @@ def _has_leading_replica(stream: Placement) -> bool:
     return any(copy.state is CopyState.LEADER for copy in stream.copies)
 
 
-def degraded_streams(overview: Overview) -> Fact | None:
+def degraded_streams(overview: Overview) -> AreaFact | None:
     """State how many streams have fewer working replicas than configured; ``None`` if no such stream is known.
 
     An example is ``2 of 35 have 2 of 3 replicas``. The numbers of replicas are given only if they are certain, and the
@@ -194,7 +196,7 @@ def degraded_streams(overview: Overview) -> Fact | None:
     return _describe_degradation(faulty, share, count)
 
 
-def _describe_degradation(faulty: list[Placement], share: str, count: Count) -> Fact:
+def _describe_degradation(faulty: list[Placement], share: str, count: Count) -> AreaFact:
     """Complete a statement that begins with ``share``, such as ``2 of 35``, by what is wrong with the faulty streams.
 
     Give their numbers of replicas if these are certain and the same for all. Otherwise count those without a leader, if
@@ -206,11 +208,13 @@ def _describe_degradation(faulty: list[Placement], share: str, count: Count) -> 
     are_equally_degraded = len(working_and_wanted) == 1
     if are_equally_degraded and not any(map(_has_unconfirmed_replica, faulty)):
         working, wanted = working_and_wanted.pop()
-        return Fact(f"{share} {have} {working} of {plural(wanted, 'replica')}", count=replace(count, replicas=working))
+        return AreaFact(
+            f"{share} {have} {working} of {plural(wanted, 'replica')}", count=replace(count, replicas=working)
+        )
     if leaderless_count := sum(stream.has_leader is False for stream in faulty):
         are = "is" if len(faulty) == 1 else "are"
-        return Fact(f"{share} {are} degraded, {leaderless_count} of them without a leader", count=count)
-    return Fact(f"{share} {have} a replica that is missing or behind", count=count)
+        return AreaFact(f"{share} {are} degraded, {leaderless_count} of them without a leader", count=count)
+    return AreaFact(f"{share} {have} a replica that is missing or behind", count=count)
 
 
 def _working_replica_count(stream: Placement) -> int:
@@ -235,33 +239,33 @@ def _stream_group(streams: list[Placement]) -> str:
     return f"Symphony's {len(streams)} {noun}"
 
 
-def _services(report: Report) -> Fact | None:
+def _services(report: Report) -> AreaFact | None:
     return _local_fact(report, "UI001", "the UI responds")
 
 
-def _backups(report: Report) -> Fact | None:
+def _backups(report: Report) -> AreaFact | None:
     if not report.overview.backup_at:
         return None
-    return Fact(f"the newest is {duration(report.generated_at - report.overview.backup_at)} old")
+    return AreaFact(f"the newest is {duration(report.generated_at - report.overview.backup_at)} old")
 
 
 def _nodes_agree(report: Report, *codes: str) -> bool:
     """Tell whether these checks have passed, and had several nodes to compare."""
-    passed = {result.code for result in report.results_of(Status.PASSED)}
+    passed = {result.code for result in report.results_of(CheckStatus.PASSED)}
     return len(report.nodes) > 1 and passed.issuperset(codes)
 
 
-def _local_fact(report: Report, code: str, statement: str) -> Fact | None:
+def _local_fact(report: Report, code: str, statement: str) -> AreaFact | None:
     """Return a statement with the nodes on which the check ``code`` has passed; ``None`` if it passed on none."""
     result = next((result for result in report.results if result.code == code), None)
     if result is None:
         return None
-    if result.status is Status.PASSED:
-        return Fact(f"{statement} on {_node_group([node.name for node in report.nodes])}")
+    if result.status is CheckStatus.PASSED:
+        return AreaFact(f"{statement} on {_node_group([node.name for node in report.nodes])}")
     if result.passed_on:
         unchecked_nodes = [node.name for node in report.nodes if node.name not in result.passed_on]
         text = f"{statement} on {_node_group(result.passed_on)}; unknown on {_node_group(unchecked_nodes)}"
-        return Fact(text, is_complete=False)
+        return AreaFact(text, is_complete=False)
     return None
 
 
@@ -274,7 +278,7 @@ _CURRENT: Final = frozenset({CopyState.LEADER, CopyState.REPLICA, CopyState.NONE
 _WORKING: Final = frozenset({CopyState.LEADER, CopyState.REPLICA})
 _UNCONFIRMED: Final = frozenset({CopyState.HELD, CopyState.UNKNOWN})
 
-_DESCRIBERS: Final[dict[str, Callable[[Report], Fact | None]]] = {
+_DESCRIBERS: Final[dict[str, Callable[[Report], AreaFact | None]]] = {
     "Nodes": _nodes,
     "Configuration": _configuration,
     "Identity": _identity,

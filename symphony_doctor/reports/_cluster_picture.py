@@ -9,18 +9,18 @@ from typing import Final
 from symphony_doctor.formats.printable import one_line
 from symphony_doctor.model.overview import (
     FAULTY,
-    Copy,
     CopyState,
     Moment,
     MomentKind,
     NodeState,
     NodeView,
     Overview,
+    PlacedReplica,
     Placement,
     RouteState,
     RouteView,
 )
-from symphony_doctor.reports._words import ago, elsewhere_words, listing, plural, shorten, unplaced_words
+from symphony_doctor.reports._words import ago, elsewhere_text, listing, plural, shorten, unplaced_text
 from symphony_doctor.reports.html.timeline import MOMENT_WORDS
 
 _MAX_NAME_LENGTH: Final = 18
@@ -68,7 +68,7 @@ def _routes_cell(overview: Overview, node: NodeView) -> str:
 
 
 def _stream_cells(
-    placement_counts: Counter[tuple[Copy, ...]], node: NodeView, node_index: int, *, has_unknown_leader: bool
+    placement_counts: Counter[tuple[PlacedReplica, ...]], node: NodeView, node_index: int, *, has_unknown_leader: bool
 ) -> list[str]:
     """Return how many streams a node leads, of how many it has a replica, and of how many its replica is missing.
 
@@ -219,9 +219,9 @@ def _describe_faults(stream: Placement, overview: Overview) -> str:
         if nodes:
             faults.append(f"{label} {listing(nodes)}")
     if stream.elsewhere:
-        faults.append(elsewhere_words(stream.elsewhere))
+        faults.append(elsewhere_text(stream.elsewhere))
     if stream.unplaced:
-        faults.append(unplaced_words(stream.num_replicas, stream.unplaced))
+        faults.append(unplaced_text(stream.num_replicas, stream.unplaced))
     return ", ".join(faults)
 
 

@@ -7,7 +7,7 @@ from typing import Final
 
 from symphony_doctor.formats.printable import one_line
 from symphony_doctor.model.access import Means
-from symphony_doctor.model.report import CheckResult, Report, Status
+from symphony_doctor.model.report import CheckResult, CheckStatus, Report
 from symphony_doctor.model.words import plural
 from symphony_doctor.reports._words import listing
 
@@ -21,7 +21,7 @@ _MEANS_TEXTS: Final = {
 }
 
 
-def access_words(report: Report) -> str:
+def access_text(report: Report) -> str:
     """Describe how the state of the servers was obtained, for the line "Access" of a report.
 
     Return an empty string if no server was reached, or if the means are unknown.
@@ -76,9 +76,9 @@ def counts(results: Iterable[CheckResult], unit: str = "") -> str:
     # ``passed_on`` names the nodes on which a skipped check has passed
     partly_passed = [result for result in all_results if result.passed_on]
     count_by_outcome = {
-        "passed": sum(result.status is Status.PASSED for result in all_results),
+        "passed": sum(result.status is CheckStatus.PASSED for result in all_results),
         f"passed on {_common_nodes_text(partly_passed)}": len(partly_passed),
-        "skipped": sum(result.status is Status.SKIPPED for result in all_results) - len(partly_passed),
+        "skipped": sum(result.status is CheckStatus.SKIPPED for result in all_results) - len(partly_passed),
     }
     parts: list[str] = []
     for outcome, count in count_by_outcome.items():

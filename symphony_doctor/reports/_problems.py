@@ -10,7 +10,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from symphony_doctor.formats.printable import one_line
-from symphony_doctor.model.blocks import Block, block_lines
+from symphony_doctor.model.blocks import CommandBlock, block_lines
 from symphony_doctor.model.container_files import SAME_IN_CHART
 from symphony_doctor.model.finding import CommandHost, EvidenceEntry, Finding, Remedy, Risk, Severity, Subject
 from symphony_doctor.model.lookup import by_key
@@ -18,8 +18,8 @@ from symphony_doctor.model.report import Report, ReportedFinding, findings_by_ro
 from symphony_doctor.model.steps import Doctor, OkToStop, Wait
 from symphony_doctor.reports._alike import (
     differences,
+    merge_node_names,
     names_of,
-    on_all,
     one_sentence,
     pattern,
     short_list,
@@ -37,14 +37,14 @@ _MAX_COMMANDS: Final = 5
 """Commands and tasks of a remedy that the screen shows without -v."""
 
 
-class Repair(Struct, frozen=True):
+class MergedRemedy(Struct, frozen=True):
     """A remedy for one or more findings. ``caution`` is empty where nothing can go wrong."""
 
     title: str
     caution: str
     fix_commands: tuple[str, ...]
     """the commands with which the doctor does it"""
-    by_hand: tuple[tuple[Block, ...], ...]
+    by_hand: tuple[tuple[CommandBlock, ...], ...]
     """the blocks of each finding"""
     is_first: bool
     """it is the first remedy of a finding; the others are for the case that it does not help"""
@@ -64,16 +64,16 @@ class Repair(Struct, frozen=True):
     """it changes an object of Kubernetes, which `fix` leaves to a person"""
 
     @property
-    def blocks(self) -> tuple[Block, ...]:
+    def blocks(self) -> tuple[CommandBlock, ...]:
         """Return the manual steps of all findings in one sequence.
 
         If consecutive findings differ only in one final command, their commands stand together below one sentence.
         """
-        merged: list[Block] = []
-        previous: tuple[Block, ...] = ()
+        merged: list[CommandBlock] = []
+        previous: tuple[CommandBlock, ...] = ()
         for blocks in self.by_hand:
             if _differ_only_in_last_command(blocks, previous):
-                merged[-1] = Block(merged[-1].text, merged[-1].lines + blocks[-1].lines)
+                merged[-1] = CommandBlock(merged[-1].text, merged[-1].lines + blocks[-1].lines)
             else:
                 merged += blocks
             previous = blocks
@@ -90,14 +90,14 @@ class Repair(Struct, frozen=True):
         return self.length > _MAX_COMMANDS
 
 
-def _differ_only_in_last_command(blocks: tuple[Block, ...], other: tuple[Block, ...]) -> bool:
+def _differ_only_in_last_command(blocks: tuple[CommandBlock, ...], other: tuple[CommandBlock, ...]) -> bool:
     if not blocks or not other:
         return False
     has_same_lead = blocks[:-1] == other[:-1] and blocks[-1].text == other[-1].text
     return has_same_lead and len(blocks[-1].lines) == len(other[-1].lines) == 1
 
 
-class Problem(Struct, frozen=True):
+class ReportProblem(Struct, frozen=True):
     """One or more root findings of one check, and the findings that they explain. Its texts are safe to print.
 
     ``title`` states the first finding, and those that differ from it only in names. ``cases`` state the others in the
@@ -113,7 +113,7 @@ class Problem(Struct, frozen=True):
     details: tuple[str, ...]
     evidence: tuple[EvidenceEntry, ...]
     explained: tuple[ReportedFinding, ...]
-    repairs: tuple[Repair, ...]
+    repairs: tuple[MergedRemedy, ...]
     roots: tuple[ReportedFinding, ...]
 
     @property
@@ -137,7 +137,7 @@ class Problem(Struct, frozen=True):
         return self.severity is Severity.INFO and all(related.severity is Severity.INFO for related in self.explained)
 
 
-def problems_of(report: Report, *, verbose: bool) -> tuple[Problem, ...]:
+def problems_of(report: Report, *, verbose: bool) -> tuple[ReportProblem, ...]:
     """Group the findings of a report into problems: root causes, each with the findings that it explains.
 
     Usually, similar root causes become one problem, and the evidence is cut short. With ``verbose``, each root cause
@@ -208,14 +208,14 @@ def _title_groups(roots: Sequence[ReportedFinding]) -> list[list[str]]:
     return list(by_key((pattern(title, names), title) for title, names in titles).values())
 
 
-def explained_groups(problem: Problem) -> list[tuple[str, list[ReportedFinding]]]:
+def explained_groups(problem: ReportProblem) -> list[tuple[str, list[ReportedFinding]]]:
     """Return the findings that go away with a problem, and those that can stay, each after their label."""
     following = [related for related in problem.explained if not related.only_waits]
     waiting = [related for related in problem.explained if related.only_waits]
     return [(label, group) for label, group in (("Related", following), ("Also found", waiting)) if group]
 
 
-def related_words(problem: Problem, findings: Iterable[ReportedFinding]) -> str:
+def related_text(problem: ReportProblem, findings: Iterable[ReportedFinding]) -> str:
     """Return one line with the headlines of the findings that a problem explains, the worst first.
 
     The findings are grouped by check. Each group shows its first headline and the number of the others; groups after
@@ -283,7 +283,7 @@ def _build_problem(
     all_nodes: tuple[str, ...],
     *,
     max_evidence: int | None,
-) -> Problem:
+) -> ReportProblem:
     """Merge root findings of one check into one problem. If ``max_evidence`` is ``None``, nothing is shortened.
 
     ``explained`` are the findings that the roots have caused. Titles that differ only in names are merged into one
@@ -303,7 +303,7 @@ def _build_problem(
     title_groups = _title_groups(roots)
     title, *cases = map(one_sentence, title_groups[:_MAX_CASES])
 
-    return Problem(
+    return ReportProblem(
         severity=first.severity,
         code=one_line(first.code),
         title=title,
@@ -410,7 +410,7 @@ def _is_edit_before_shared_restart(remedy: Remedy) -> bool:
     return remedy.alone is not None and bool(remedy.without_restart)
 
 
-def repairs_of(findings: Iterable[Finding]) -> tuple[Repair, ...]:
+def repairs_of(findings: Iterable[Finding]) -> tuple[MergedRemedy, ...]:
     """Return the remedies of some findings as repairs. Similar remedies become one repair with the commands of all."""
     # first collect the remedies with the same text, then merge those that differ only in names and values
     shared_by_text: dict[tuple[str, Risk, CommandHost | None], _SharedRemedy] = {}
@@ -424,7 +424,7 @@ def repairs_of(findings: Iterable[Finding]) -> tuple[Repair, ...]:
             shared.is_first |= position == 0
     similar_groups = by_key((shared.merge_key(), shared) for shared in shared_by_text.values())
 
-    repairs: list[Repair] = []
+    repairs: list[MergedRemedy] = []
     for group in similar_groups.values():
         if _has_alternatives(group):
             # two remedies of one finding are alternatives, however much they resemble each other
@@ -442,13 +442,13 @@ def _has_alternatives(group: Sequence[_SharedRemedy]) -> bool:
     return len(set(places)) < len(places)
 
 
-def _build_repair(group: Sequence[_SharedRemedy]) -> Repair:
+def _build_repair(group: Sequence[_SharedRemedy]) -> MergedRemedy:
     """Return one repair for similar remedies: it has one text for all of them, and the commands of each."""
     remedies = list(chain.from_iterable(shared.remedies for shared in group))
     merged = _merge_remedies(group)
     fix_commands = [remedy.fix_command for remedy in remedies if remedy.fix_command]
     manual_steps = [blocks for blocks in map(by_hand, remedies) if blocks]
-    return Repair(
+    return MergedRemedy(
         title=one_line(merged.title),
         parts=parts_of(merged),
         caution="" if merged.risk is Risk.SAFE else str(merged.risk),
@@ -487,7 +487,7 @@ def _merge_remedies(group: Sequence[_SharedRemedy]) -> Remedy:
     titles = [one_line(shared.action) for shared in group]
     if _may_list_nodes_in_title(merged) and _have_same_parts(group, ignores_restart=shares_restart):
         # empty if the titles differ in more than "on NODE"
-        title_for_all_nodes = on_all(titles)
+        title_for_all_nodes = merge_node_names(titles)
         if title_for_all_nodes:
             return replace(merged, title=title_for_all_nodes)
 
@@ -552,7 +552,7 @@ def _subject_pattern(finding: Finding) -> tuple[str | None, ...]:
     return pattern(finding.subject.name.replace("/", " "), finding.nodes)
 
 
-def usual_repairs(repairs: Iterable[Repair]) -> tuple[Repair, ...]:
+def usual_repairs(repairs: Iterable[MergedRemedy]) -> tuple[MergedRemedy, ...]:
     """Return the repairs without the last resorts, unless nothing else is left for a finding."""
     return tuple(repair for repair in repairs if repair.is_first or not repair.is_last_resort)
 
@@ -562,7 +562,7 @@ def parts_of(remedy: Remedy) -> tuple[tuple[str, str], ...]:
     return tuple((label, one_line(words)) for label, words in remedy.parts)
 
 
-def described(remedy: Remedy) -> tuple[str, ...]:
+def remedy_text_lines(remedy: Remedy) -> tuple[str, ...]:
     """Return the action of a remedy and each of its parts as a line of plain text."""
     return (one_line(remedy.title), *(f"{label}: {words}" for label, words in parts_of(remedy)))
 
@@ -587,13 +587,13 @@ def _fix_host_line(host: CommandHost | None) -> str:
     return f"On {one_line(host.name)}{ssh}{names}:"
 
 
-def by_hand(remedy: Remedy) -> tuple[Block, ...]:
+def by_hand(remedy: Remedy) -> tuple[CommandBlock, ...]:
     """Return the blocks of a remedy, unless they only repeat its ``fix_command``."""
     match remedy.procedure:
         case [Doctor(command="fix")] if remedy.fix_arguments:
             return ()
     blocks = remedy.blocks
-    return () if blocks == (Block("", (remedy.fix_command,)),) else blocks
+    return () if blocks == (CommandBlock("", (remedy.fix_command,)),) else blocks
 
 
 def remedy_lines(remedy: Remedy) -> tuple[str, ...]:
@@ -608,7 +608,7 @@ def remedy_lines(remedy: Remedy) -> tuple[str, ...]:
     return tuple(lines)
 
 
-def limit_commands(repairs: Iterable[Repair]) -> tuple[tuple[Repair, ...], int]:
+def limit_commands(repairs: Iterable[MergedRemedy]) -> tuple[tuple[MergedRemedy, ...], int]:
     """Shorten the repairs of many findings to a few manual commands, and show each `fix` command only once.
 
     Return the shortened repairs, and the number of findings whose manual steps were omitted. The steps of one finding
@@ -617,7 +617,7 @@ def limit_commands(repairs: Iterable[Repair]) -> tuple[tuple[Repair, ...], int]:
     ``_MAX_COMMANDS`` limits the total of manual commands. After the first omission, the steps of all later findings are
     omitted too. Risky repairs and fallbacks stay whole and do not count.
     """
-    shown: list[Repair] = []
+    shown: list[MergedRemedy] = []
     shown_length = 0
     omitted_count = 0
     shown_fix_commands: set[str] = set()
@@ -638,7 +638,7 @@ def limit_commands(repairs: Iterable[Repair]) -> tuple[tuple[Repair, ...], int]:
     return tuple(shown), omitted_count
 
 
-def _with_steps_that_fit(repair: Repair, shown_length: int) -> Repair:
+def _with_steps_that_fit(repair: MergedRemedy, shown_length: int) -> MergedRemedy:
     """Return a repair with the manual steps of as many findings as fit after the ``shown_length`` earlier commands.
 
     The steps of the very first finding are kept, however long they are.
@@ -653,6 +653,6 @@ def _with_steps_that_fit(repair: Repair, shown_length: int) -> Repair:
     return short
 
 
-def _has_commands(repair: Repair) -> bool:
+def _has_commands(repair: MergedRemedy) -> bool:
     """Tell whether a repair has manual steps or a `fix` command."""
     return bool(repair.by_hand or repair.fix_commands)

@@ -20,27 +20,27 @@ from symphony_doctor.model.probe import ProbeResults
 from symphony_doctor.model.reason import Reason, sentence
 from symphony_doctor.model.report import (
     CheckResult,
+    CheckStatus,
     MuteResult,
     MuteState,
     NodeCoverage,
     Report,
     ReportedFinding,
-    Status,
 )
 from symphony_doctor.model.words import join_names
-from symphony_doctor.reports._coverage import access_words, counts
+from symphony_doctor.reports._coverage import access_text, counts
 from symphony_doctor.reports._next_steps import NextStep
-from symphony_doctor.reports._problems import Problem, problems_of
+from symphony_doctor.reports._problems import ReportProblem, problems_of
 from symphony_doctor.reports._words import by_severity, listing, plural
 from symphony_doctor.reports.areas import area_of, down_nodes, is_optional, is_skipped_for, main_reason
 from symphony_doctor.reports.episode_words import headline_of, time_of_day, worst_incident
 from symphony_doctor.reports.fingerprint_help import fingerprint_help
-from symphony_doctor.reports.probed import passed_words, probe_lines
-from symphony_doctor.reports.timeouts import timeout_words
+from symphony_doctor.reports.probed import passed_text, probe_lines
+from symphony_doctor.reports.timeouts import timeout_text
 from symphony_doctor.reports.verified import verified_lines
 
 
-def muted_words(report: Report) -> str:
+def muted_text(report: Report) -> str:
     """Return ``, 2 findings muted`` for the end of a sentence; empty if nothing is muted."""
     return f", {plural(len(report.muted), 'finding')} muted" if report.muted else ""
 
@@ -105,10 +105,10 @@ _LABELS: Final = {**_SOURCES, "http": "HTTP", "account": "STATZ"}
 _ONLY_SELECTED_CHECKS_DOUBT: Final = "This covers only the selected checks, not the whole cluster"
 
 _OUTCOMES: Final = {
-    "passed": Status.PASSED,
-    "failed": Status.FAILED,
-    "skipped": Status.SKIPPED,
-    "CRASHED": Status.CRASHED,
+    "passed": CheckStatus.PASSED,
+    "failed": CheckStatus.FAILED,
+    "skipped": CheckStatus.SKIPPED,
+    "CRASHED": CheckStatus.CRASHED,
 }
 
 
@@ -120,7 +120,7 @@ class Notice(Struct, frozen=True):
     loud: bool = False
 
 
-class Verdict(Struct, frozen=True):
+class ReportVerdict(Struct, frozen=True):
     """The conclusion of a report.
 
     ``severity`` is that of the worst finding. ``proven`` means that no problem was found and nothing needed is
@@ -152,7 +152,7 @@ def made_by(report: Report) -> str:
     return f"symphony-doctor {one_line(report.doctor_version)}, {generated_at}"
 
 
-def earlier_words(report: Report) -> str:
+def earlier_text(report: Report) -> str:
     """Name the worst incident of the last 24 hours. Return an empty string if the cluster has a problem now."""
     timeline = report.overview.timeline
     is_diagnosis = report.overview.probe is None and report.overview.verified is None
@@ -185,10 +185,12 @@ def partial_view(report: Report) -> str:
 
 def _is_incomplete(report: Report) -> bool:
     """Tell whether the run lacks requested evidence, was interrupted, had unusable input, or had a crashed check."""
-    return bool(report.is_unproven or report.is_interrupted or report.problems or report.results_of(Status.CRASHED))
+    return bool(
+        report.is_unproven or report.is_interrupted or report.problems or report.results_of(CheckStatus.CRASHED)
+    )
 
 
-def counted_verdict(report: Report) -> Verdict:
+def counted_verdict(report: Report) -> ReportVerdict:
     """Return the verdict with the counts of findings and checks. Monitoring systems depend on this text.
 
     The first case that applies decides the first sentence. The reasons to doubt the result follow it.
@@ -211,16 +213,16 @@ def counted_verdict(report: Report) -> Verdict:
     return _verdict_without_problems(report, severity, doubts)
 
 
-def _verdict_on_problems(report: Report, severity: Severity | None, doubts: list[str]) -> Verdict | None:
+def _verdict_on_problems(report: Report, severity: Severity | None, doubts: list[str]) -> ReportVerdict | None:
     """Return the verdict that counts a report's problems, followed by the ``doubts``; ``None`` if it has only notes."""
     problems = [problem for problem in problems_of(report, verbose=True) if not problem.is_note]
     if not problems:
         return None
-    problem_counts = f"{_problem_words(problems, report)}{muted_words(report)}"
-    return Verdict(". ".join([problem_counts, *doubts]), severity, proven=False)
+    problem_counts = f"{_problem_text(problems, report)}{muted_text(report)}"
+    return ReportVerdict(". ".join([problem_counts, *doubts]), severity, proven=False)
 
 
-def _verdict_on_incomplete_run(report: Report, severity: Severity | None, doubts: list[str]) -> Verdict | None:
+def _verdict_on_incomplete_run(report: Report, severity: Severity | None, doubts: list[str]) -> ReportVerdict | None:
     """Return the verdict if a repair is incomplete, no node was read, or no check ran; otherwise ``None``."""
     is_repair_incomplete = report.differences or report.pending_restart
     if is_repair_incomplete:
@@ -231,10 +233,10 @@ def _verdict_on_incomplete_run(report: Report, severity: Severity | None, doubts
         sentences = ["No check ran", *doubts]
     else:
         return None
-    return Verdict(". ".join(sentences), severity, proven=False)
+    return ReportVerdict(". ".join(sentences), severity, proven=False)
 
 
-def _verdict_on_older_problems(report: Report, doubts: list[str]) -> Verdict | None:
+def _verdict_on_older_problems(report: Report, doubts: list[str]) -> ReportVerdict | None:
     """Return the verdict "No new problem" if problems of an earlier report persist; otherwise ``None``.
 
     A run that compares with an earlier report keeps the findings of both apart from its new ones, in ``since.still``.
@@ -243,29 +245,31 @@ def _verdict_on_older_problems(report: Report, doubts: list[str]) -> Verdict | N
     older_problems = [older for older in older_findings if older.severity > Severity.INFO]
     if not older_problems:
         return None
-    nothing_new = f"No new problem{_since(report)}; {_older_findings_text(len(older_problems))}{muted_words(report)}"
+    nothing_new = f"No new problem{_since(report)}; {_older_findings_text(len(older_problems))}{muted_text(report)}"
     worst = max(older.severity for older in older_problems)
-    return Verdict(". ".join([nothing_new, *doubts]), worst, proven=False)
+    return ReportVerdict(". ".join([nothing_new, *doubts]), worst, proven=False)
 
 
-def _verdict_without_problems(report: Report, severity: Severity | None, doubts: list[str]) -> Verdict:
+def _verdict_without_problems(report: Report, severity: Severity | None, doubts: list[str]) -> ReportVerdict:
     """Return the verdict of a diagnosis that has found nothing but notes.
 
     ``doubts`` are sentences on what the run did not cover. The cluster is called healthy if there are none, or if
     they come only from limited access. After a timeout, the diagnosis is called incomplete.
     """
     notes = f", {plural(len(report.findings), 'note')}" if report.findings else ""
-    ending = f"{notes}{muted_words(report)}"
+    ending = f"{notes}{muted_text(report)}"
     if report.timeouts:
-        return Verdict(_timed_out_text(report, ending, doubts), severity, proven=False)
+        return ReportVerdict(_timed_out_text(report, ending, doubts), severity, proven=False)
     if not doubts:
         optional_count = len(_optional_checks(report))
         skipped = f", {optional_count} skipped" if optional_count else ""
-        return Verdict(f"Healthy: {_passed_checks_text(report)}{skipped}{ending}", severity, proven=True)
+        return ReportVerdict(f"Healthy: {_passed_checks_text(report)}{skipped}{ending}", severity, proven=True)
     # such as "from node1" or "without the system account"; empty unless limited access is the only doubt
     limit = "" if report.is_narrowed else partial_view(report)
     if limit:
-        return Verdict(f"Healthy as seen {limit}: {counts(report.applicable, 'check')}{ending}", severity, proven=True)
+        return ReportVerdict(
+            f"Healthy as seen {limit}: {counts(report.applicable, 'check')}{ending}", severity, proven=True
+        )
     return _doubtful_verdict(report, severity, doubts)
 
 
@@ -274,13 +278,13 @@ def _timed_out_text(report: Report, ending: str, doubts: list[str]) -> str:
 
     ``ending`` closes the first sentence, with the numbers of notes and muted findings.
     """
-    incomplete = f"{timeout_words(report)}, so the diagnosis is incomplete: {counts(report.applicable, 'check')}"
-    already_stated = {timeout_words(report), skipped_words(report)}
+    incomplete = f"{timeout_text(report)}, so the diagnosis is incomplete: {counts(report.applicable, 'check')}"
+    already_stated = {timeout_text(report), skipped_text(report)}
     other_doubts = [doubt for doubt in doubts if doubt not in already_stated]
     return ". ".join([f"{incomplete}{ending}", *other_doubts])
 
 
-def _doubtful_verdict(report: Report, severity: Severity | None, doubts: list[str]) -> Verdict:
+def _doubtful_verdict(report: Report, severity: Severity | None, doubts: list[str]) -> ReportVerdict:
     """Return the verdict of a diagnosis that has found no problem, but did not check everything.
 
     ``doubts`` are the sentences that say what was not covered. The verdict counts as proven only if the user has
@@ -302,12 +306,12 @@ def _doubtful_verdict(report: Report, severity: Severity | None, doubts: list[st
         doubts = [doubt for doubt in doubts if doubt != skipped_counts]
     else:
         check_counts = _passed_checks_text(report)
-    text = ". ".join([f"{opening}{check_counts}{muted_words(report)}", *doubts])
-    return Verdict(text, severity, proven=doubts == [_ONLY_SELECTED_CHECKS_DOUBT] and not skipped)
+    text = ". ".join([f"{opening}{check_counts}{muted_text(report)}", *doubts])
+    return ReportVerdict(text, severity, proven=doubts == [_ONLY_SELECTED_CHECKS_DOUBT] and not skipped)
 
 
 def _passed_checks_text(report: Report) -> str:
-    passed_count = sum(result.status is Status.PASSED for result in report.applicable)
+    passed_count = sum(result.status is CheckStatus.PASSED for result in report.applicable)
     return f"{plural(passed_count, 'check')} passed"
 
 
@@ -315,31 +319,31 @@ def _all_gaps(report: Report) -> Iterator[Gap]:
     return chain.from_iterable(result.gaps for result in report.results)
 
 
-def _probe_verdict(report: Report, probe: ProbeResults, severity: Severity | None) -> Verdict:
+def _probe_verdict(report: Report, probe: ProbeResults, severity: Severity | None) -> ReportVerdict:
     """Return the verdict of a `probe` without problems. It does not cover cluster health."""
-    place = passed_words(probe)
+    place = passed_text(probe)
     if not _is_incomplete(report):
-        return Verdict(f"Probe passed {place}".rstrip() + muted_words(report), severity, proven=True)
+        return ReportVerdict(f"Probe passed {place}".rstrip() + muted_text(report), severity, proven=True)
     text = f"No failure {place}, but the probe is incomplete" if place else "The probe is incomplete"
-    text += muted_words(report)
+    text += muted_text(report)
     # the lines below the matrix explain each step, but not why no further node was found
     cluster_reasons = [gap.missing.why for gap in _all_gaps(report) if gap.node is None]
     has_several_nodes = len(report.nodes) > 1
     if cluster_reasons and place and not has_several_nodes:
         text += f": {one_line(cluster_reasons[0])}"
-    return Verdict(text, severity, proven=False)
+    return ReportVerdict(text, severity, proven=False)
 
 
-def _verified_verdict(report: Report, verified: Verified, doubts: list[str]) -> Verdict:
+def _verified_verdict(report: Report, verified: Verified, doubts: list[str]) -> ReportVerdict:
     """Return the verdict of a `verify` run without findings. It does not cover cluster health."""
     if not verified.copies:
-        return Verdict("No stream was verified", None, proven=False)
+        return ReportVerdict("No stream was verified", None, proven=False)
     streams = plural(verified.streams, "stream")
-    text = f"No damage found in {streams} on {listing(verified.nodes, 3)}{muted_words(report)}"
+    text = f"No damage found in {streams} on {listing(verified.nodes, 3)}{muted_text(report)}"
     if _is_incomplete(report):
         text = ". ".join([f"{text}, but not everything was verified", *doubts])
-        return Verdict(text, None, proven=False)
-    return Verdict(text, None, proven=True)
+        return ReportVerdict(text, None, proven=False)
+    return ReportVerdict(text, None, proven=True)
 
 
 def access_problems(report: Report) -> tuple[str, ...]:
@@ -458,7 +462,7 @@ def footer(report: Report, *, verbose: bool) -> tuple[Notice, ...]:
 
 def _failure_notices(report: Report) -> Iterator[Notice]:
     """Yield the notices on what went wrong in the run itself: crashed checks, an interruption, and unusable input."""
-    for result in report.results_of(Status.CRASHED):
+    for result in report.results_of(CheckStatus.CRASHED):
         yield Notice("CRASHED", f"{_check_label(result)}: {one_line(result.reason)}", loud=True)
     if report.is_interrupted:
         yield Notice("Interrupted", "the report is incomplete", loud=True)
@@ -470,7 +474,7 @@ def _coverage_notices(report: Report, *, verbose: bool) -> Iterator[Notice]:
     """Yield the notices on the checks that lacked evidence, and then on the evidence that each node lacks."""
     skipped = skipped_checks(report)
     # these found a fault, but also lacked some evidence
-    incomplete = [result for result in report.results_of(Status.FAILED) if result.reason]
+    incomplete = [result for result in report.results_of(CheckStatus.FAILED) if result.reason]
     yield from _notices_by_reason("Skipped", skipped)
     yield from _notices_by_reason("Incomplete", incomplete)
     yield from _notices_by_reason("Optional", _optional_checks(report))
@@ -482,7 +486,7 @@ def _coverage_notices(report: Report, *, verbose: bool) -> Iterator[Notice]:
 
 def _evidence_notices(report: Report) -> Iterator[Notice]:
     """Yield how the cluster was accessed, what was read, and what was not."""
-    if access := access_words(report):
+    if access := access_text(report):
         yield Notice("Access", access)
     yield Notice("Read", _evidence_summary(report))
     yield from (Notice(label, text) for label, text in verified_lines(report.overview.verified))
@@ -541,7 +545,7 @@ def _baseline_notices(report: Report) -> Iterator[Notice]:
 def skipped_checks(report: Report) -> tuple[CheckResult, ...]:
     """Return the skipped checks that are not optional."""
     optional_codes = {result.code for result in _optional_checks(report)}
-    skipped = [result for result in report.applicable if result.status is Status.SKIPPED]
+    skipped = [result for result in report.applicable if result.status is CheckStatus.SKIPPED]
     return tuple(result for result in skipped if result.code not in optional_codes)
 
 
@@ -549,10 +553,10 @@ def _optional_checks(report: Report) -> tuple[CheckResult, ...]:
     """Return the checks that lack only optional input, such as a load balancer, if every node was fully read."""
     if any(not {"files", "nats"} <= set(node.sources) for node in report.nodes):
         return ()
-    return tuple(result for result in report.applicable if result.status is Status.SKIPPED and not result.unproven)
+    return tuple(result for result in report.applicable if result.status is CheckStatus.SKIPPED and not result.unproven)
 
 
-def _problem_words(problems: list[Problem], report: Report) -> str:
+def _problem_text(problems: list[ReportProblem], report: Report) -> str:
     """Count the problems by severity, and the findings that they explain: ``1 error, 2 related findings``."""
     explained = sum(len(problem.explained) for problem in problems)
     text = by_severity(problem.severity for problem in problems)
@@ -569,12 +573,12 @@ def doubts_of(report: Report) -> list[str]:
     if report.is_interrupted:
         doubts.append("The run was interrupted and is incomplete")
     if report.timeouts:
-        doubts.append(timeout_words(report))
+        doubts.append(timeout_text(report))
     if report.differences:
         doubts.append(f"The repair left {plural(len(report.differences), 'difference')} from the state before it")
     if report.pending_restart:
         doubts.append("The repair is not in effect until a restart")
-    if crashed := report.results_of(Status.CRASHED):
+    if crashed := report.results_of(CheckStatus.CRASHED):
         doubts.append(f"{plural(len(crashed), 'check')} crashed")
     # the matrix of a probe already shows what was not tried
     if report.overview.probe is None:
@@ -587,7 +591,7 @@ def _coverage_doubts(report: Report) -> list[str]:
     doubts = []
     incomplete_nodes = [node for node in report.nodes if node.missing or not node.sources]
     if skipped_checks(report):
-        doubts.append(skipped_words(report))
+        doubts.append(skipped_text(report))
     elif incomplete_nodes:
         doubts.append(f"Some data of {plural(len(incomplete_nodes), 'node')} could not be read")
     if report.unseen:  # requested evidence that is missing and belongs to no node
@@ -599,7 +603,7 @@ def _coverage_doubts(report: Report) -> list[str]:
     return doubts
 
 
-def skipped_words(report: Report) -> str:
+def skipped_text(report: Report) -> str:
     """Return one sentence, without its full stop, on how many checks were skipped and why.
 
     Optional checks are counted, but never give the reason.
@@ -719,7 +723,7 @@ def missing_lines(nodes: Iterable[NodeCoverage], stated_reasons: str) -> list[No
     ]
 
 
-def lacking_lines(nodes: Iterable[NodeCoverage], unseen: Iterable[str]) -> Iterator[str]:
+def missing_evidence_lines(nodes: Iterable[NodeCoverage], unseen: Iterable[str]) -> Iterator[str]:
     """Yield a line for each piece of requested evidence that is missing, and another one if nothing was read."""
     all_nodes = tuple(nodes)
     yield from (f"Unavailable: {one_line(why)}" for why in unseen)

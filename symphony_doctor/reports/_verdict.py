@@ -13,20 +13,20 @@ from symphony_doctor.model.words import join_names
 from symphony_doctor.reports._next_steps import next_steps
 from symphony_doctor.reports._problems import problems_of
 from symphony_doctor.reports._summary import (
-    Verdict,
+    ReportVerdict,
     counted_verdict,
     doubts_of,
-    muted_words,
+    muted_text,
     partial_view,
     skipped_checks,
-    skipped_words,
+    skipped_text,
 )
 from symphony_doctor.reports._words import plural
 from symphony_doctor.reports._writes import writes_of
-from symphony_doctor.reports.timeouts import timeout_words
+from symphony_doctor.reports.timeouts import timeout_text
 
 
-def verdict(report: Report) -> Verdict:
+def verdict(report: Report) -> ReportVerdict:
     """Return the verdict for people, with the next steps. It never calls a cluster healthier than was proven."""
     counted = counted_verdict(report)
     counted = replace(counted, next_steps=tuple(next_steps(report, is_healthy=counted.proven)))
@@ -59,10 +59,10 @@ def _sentences(report: Report, problem_counts: str, *, is_proven: bool) -> list[
     call the cluster healthy.
     """
     # the area rows already report the skipped checks
-    skipped = skipped_words(report)
+    skipped = skipped_text(report)
     doubts = [doubt for doubt in doubts_of(report) if doubt != skipped]
     # ``muted`` is a suffix that counts the muted findings, and ``writes`` says whether clients can write
-    muted = muted_words(report)
+    muted = muted_text(report)
     writes = writes_of(report).text
     if problem_counts:
         return [f"The cluster has {problem_counts}{muted}", writes[:1].upper() + writes[1:], *doubts]
@@ -76,7 +76,7 @@ def _sentences(report: Report, problem_counts: str, *, is_proven: bool) -> list[
     if is_proven:
         return [_healthy_sentence(report, writes) + muted]
     # the sentence on the incomplete state names the timeouts already
-    other_doubts = [doubt for doubt in doubts if doubt != timeout_words(report)]
+    other_doubts = [doubt for doubt in doubts if doubt != timeout_text(report)]
     return [_incomplete_state(report) + muted, *other_doubts]
 
 
@@ -92,7 +92,7 @@ def _healthy_sentence(report: Report, writes: str) -> str:
 def _incomplete_state(report: Report) -> str:
     """Describe a diagnosis that has found no problem, but cannot call the cluster healthy."""
     if report.timeouts:
-        return f"{timeout_words(report)}, so the diagnosis is incomplete"
+        return f"{timeout_text(report)}, so the diagnosis is incomplete"
     if report.has_unread_config:
         # a node whose configuration is unknown may be down
         return "The diagnosis is incomplete: a configuration file could not be read"

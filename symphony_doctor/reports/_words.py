@@ -69,12 +69,12 @@ def listing(names: Iterable[str], most: int = 8) -> str:
     return first_few(map(one_line, names), most)
 
 
-def elsewhere_words(names: Iterable[str]) -> str:
+def elsewhere_text(names: Iterable[str]) -> str:
     """Say that a stream is assigned to servers that are not nodes of the cluster."""
     return f"also assigned to {listing(names)}, which is not a node of the cluster"
 
 
-def unplaced_words(replicas: int, unplaced: int) -> str:
+def unplaced_text(replicas: int, unplaced: int) -> str:
     """Say how many of the configured replicas of a stream exist."""
     return f"{replicas - unplaced} of {replicas} replicas"
 

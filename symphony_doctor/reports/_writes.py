@@ -11,7 +11,7 @@ from symphony_doctor.model.check import is_of_family
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.overview import CopyState, NodeState, NodeView, Placement
 from symphony_doctor.model.policy import SYSTEM_BUCKETS
-from symphony_doctor.model.report import Report, ReportedFinding, Status, root_id
+from symphony_doctor.model.report import CheckStatus, Report, ReportedFinding, root_id
 from symphony_doctor.model.traits import DamagedFiles, RequestEffect
 from symphony_doctor.reports._words import plural
 from symphony_doctor.reports.areas import area_of
@@ -98,7 +98,7 @@ def _down_node_names(report: Report) -> set[str]:
 
 def _is_incomplete(report: Report) -> bool:
     """Tell whether the user has selected only some checks, the run was interrupted, or a check has crashed."""
-    return bool(report.is_narrowed or report.is_interrupted or report.results_of(Status.CRASHED))
+    return bool(report.is_narrowed or report.is_interrupted or report.results_of(CheckStatus.CRASHED))
 
 
 def _works_in_part(writable: list[Placement]) -> Writes:

@@ -9,11 +9,11 @@ from symphony_doctor.formats.printable import one_line
 from symphony_doctor.model.check import Check
 from symphony_doctor.model.cluster import CLUSTER_KINDS, Cluster, Kind, Node
 from symphony_doctor.model.command import with_doctor_commands
-from symphony_doctor.model.evidence import Missing, State
+from symphony_doctor.model.evidence import EvidenceState, Missing
 from symphony_doctor.model.lookup import by_key
-from symphony_doctor.model.report import Report, Status
+from symphony_doctor.model.report import CheckStatus, Report
 from symphony_doctor.model.words import wrap
-from symphony_doctor.reports._coverage import access_words
+from symphony_doctor.reports._coverage import access_text
 from symphony_doctor.reports._words import ascii_only, plural
 
 _ROWS: Final[tuple[tuple[str, tuple[Kind, ...], str], ...]] = (
@@ -47,11 +47,11 @@ def access_page(cluster: Cluster, report: Report, checks: tuple[Check, ...], *, 
     """Return the page as plain text: a table of nodes by sources, the missing evidence, and the skipped checks."""
     columns = max(width, _MIN_WIDTH)
     lines = [f"Access to {one_line(cluster.name) or 'an unnamed cluster'}, {plural(cluster.size, 'node')}"]
-    if access := access_words(report):
+    if access := access_text(report):
         lines += _wrap_indented(f"Access: {access}", columns, 0)
     lines += ["", *_table(cluster), *_reasons(cluster, columns)]
 
-    skipped_codes = {result.code for result in report.applicable if result.status is Status.SKIPPED}
+    skipped_codes = {result.code for result in report.applicable if result.status is CheckStatus.SKIPPED}
     skipped_checks = [check for check in checks if check.code in skipped_codes]
     lines += ["", _runnable_summary(report, len(skipped_codes))]
     lines += _skipped_lines(cluster, skipped_checks, columns)
@@ -97,7 +97,7 @@ def _cell(node: Node, kinds: tuple[Kind, ...]) -> str:
     missing = _missing_evidence(node, kinds)
     if not missing:
         return "yes"
-    failures = [evidence for evidence in missing if evidence.state is not State.NOT_ASKED]
+    failures = [evidence for evidence in missing if evidence.state is not EvidenceState.NOT_ASKED]
     state = failures[0].state.value if failures else "not read"
     read_count = len(kinds) - len(missing)
     return f"{read_count} of {len(kinds)}, {state}" if read_count else state

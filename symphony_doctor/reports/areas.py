@@ -19,8 +19,8 @@ from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.offers import node_options
 from symphony_doctor.model.overview import NodeState
-from symphony_doctor.model.report import CheckResult, Report, ReportedFinding, Status
-from symphony_doctor.reports._area_facts import Count, Fact, degraded_streams, fact_of
+from symphony_doctor.model.report import CheckResult, CheckStatus, Report, ReportedFinding
+from symphony_doctor.reports._area_facts import AreaFact, Count, degraded_streams, fact_of
 from symphony_doctor.reports._coverage import counts
 from symphony_doctor.reports._words import listing, plural
 
@@ -102,8 +102,8 @@ def _load_balancer_row(area: Area, results: list[CheckResult]) -> Area:
     """
     if area.state in {AreaState.WARNING, AreaState.FAILED}:
         return area
-    working = _protocols_of(_connection_checks(results, Status.PASSED))
-    untried = _connection_checks(results, Status.SKIPPED)
+    working = _protocols_of(_connection_checks(results, CheckStatus.PASSED))
+    untried = _connection_checks(results, CheckStatus.SKIPPED)
     if working and untried:
         return _partly_tried_load_balancer_row(area, working, untried)
     if untried:
@@ -113,7 +113,7 @@ def _load_balancer_row(area: Area, results: list[CheckResult]) -> Area:
     return area
 
 
-def _connection_checks(results: list[CheckResult], status: Status) -> list[CheckResult]:
+def _connection_checks(results: list[CheckResult], status: CheckStatus) -> list[CheckResult]:
     """Return the results with this ``status`` of the checks that connect through the load balancer."""
     return [result for result in results if result.code in _CONNECTIONS and result.status is status]
 
@@ -168,12 +168,12 @@ def _file_checks(results: list[CheckResult]) -> list[CheckResult]:
 
 def _is_file_not_given(results: list[CheckResult]) -> bool:
     """Tell whether the check of the load balancer's file was skipped because the user gave no file."""
-    return any(result.status is Status.SKIPPED and is_optional(result) for result in _file_checks(results))
+    return any(result.status is CheckStatus.SKIPPED and is_optional(result) for result in _file_checks(results))
 
 
 def _has_file_passed(results: list[CheckResult]) -> bool:
     """Tell whether the check of the load balancer's file has run and found no fault."""
-    return any(result.status is Status.PASSED for result in _file_checks(results))
+    return any(result.status is CheckStatus.PASSED for result in _file_checks(results))
 
 
 def _was_prevented(result: CheckResult) -> bool:
@@ -215,7 +215,7 @@ def _area_row(
     """Return the overview row of an area such as "Streams": from its findings, or else from its checks' results."""
     if findings:
         return _area_with_findings(name, findings, report, down)
-    crashed = [result for result in results if result.status is Status.CRASHED]
+    crashed = [result for result in results if result.status is CheckStatus.CRASHED]
     if crashed:
         return Area(name, AreaState.FAILED, f"{plural(len(crashed), 'check')} crashed")
     return _area_without_findings(name, results, report, down)
@@ -249,7 +249,7 @@ def _area_without_findings(name: str, results: list[CheckResult], report: Report
     muted_count = sum(area_of(muted.code) == name for muted in report.muted)
     if muted_count:
         return Area(name, AreaState.SKIPPED, f"{plural(muted_count, 'finding')} muted")
-    skipped = [result for result in results if result.status is Status.SKIPPED]
+    skipped = [result for result in results if result.status is CheckStatus.SKIPPED]
     # if the user has selected the checks, a fact about the area would hide that one of them was skipped
     fact = None if report.is_narrowed and skipped else fact_of(name, report)
     if fact is not None:
@@ -279,7 +279,7 @@ def _was_nothing_checked(results: list[CheckResult], skipped: list[CheckResult])
     return len(skipped) == len(results) and not any(result.passed_on for result in skipped)
 
 
-def _area_with_fact(name: str, fact: Fact, skipped: list[CheckResult]) -> Area:
+def _area_with_fact(name: str, fact: AreaFact, skipped: list[CheckResult]) -> Area:
     """Return the overview row that states a fact, such as "35 streams, all healthy".
 
     The row passes only if the fact is complete, and no ``skipped`` check lacks evidence that the user asked to read.

@@ -9,7 +9,7 @@ from symphony_doctor.reports.comparison import compare, severity_of
 from symphony_doctor.reports.json_v1 import FindingV1, ReportV1, convert
 
 
-def narrowed(report: Report, before: ReportV1) -> Report:
+def narrow_to_baseline_changes(report: Report, before: ReportV1) -> Report:
     """Return the report with only the findings that are new or worse since the baseline ``before``.
 
     The field ``since`` of the result lists what became of the other findings of the baseline.

@@ -28,7 +28,7 @@ def list_checks(checks: Iterable[Check], *, verbose: bool = False) -> str:
     for check in checks:
         row = [one_line(check.code), one_line(check.name), check.severity.word, one_line(check.title)]
         if verbose:
-            row += [needs_words(check), one_line(check.origin)]
+            row += [needs_text(check), one_line(check.origin)]
         rows.append(row)
     # the table is drawn by hand: this command is typed often, and importing tabulate would take a tenth of its time
     widths = [max(map(len, column)) for column in zip(headers, *rows, strict=True)]
@@ -50,13 +50,13 @@ def explain_check(check: Check, *, width: int = 80) -> str:
 
 def _facts(check: Check) -> list[tuple[str, str]]:
     """Return the label and the text of each line of metadata that ends the page of a check."""
-    facts = [("Needs", needs_words(check) or "no specific data")]
+    facts = [("Needs", needs_text(check) or "no specific data")]
     if check.parameters:
         facts.append(
             ("Thresholds", ", ".join(f"{parameter.name} = {parameter.default:g}" for parameter in check.parameters))
         )
     if check.explained_by:
-        facts.append(("Explained by", because_words(check.explained_by)))
+        facts.append(("Explained by", because_text(check.explained_by)))
     # the fault can pass by itself
     if check.transient:
         facts.append(("Passes", TRANSIENT))
@@ -75,7 +75,7 @@ def _wrap(text: str, width: int, hanging: str = "") -> str:
     return "\n".join(wrap(text, width, indent=hanging))
 
 
-def needs_words(check: Check) -> str:
+def needs_text(check: Check) -> str:
     """Name the kinds of evidence that a check needs."""
     return ", ".join(kind.value.replace("_", " ") for kind in check.needs)
 
@@ -83,7 +83,7 @@ def needs_words(check: Check) -> str:
 TRANSIENT: Final = "by itself while a cluster starts; `run --wait 5m` waits for that"
 
 
-def because_words(explained_by: Iterable[Because]) -> str:
+def because_text(explained_by: Iterable[Because]) -> str:
     """List the checks that explain a check, grouped by what their findings must share: ``QU001 on the same nodes``."""
     codes_by_scope: dict[str, list[str]] = {}
     for because in explained_by:

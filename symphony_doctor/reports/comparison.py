@@ -16,7 +16,7 @@ from symphony_doctor.reports.json_v1 import FindingV1, ReportV1, SubjectV1
 SCHEMA: Final = "symphony-doctor/compare/v1"
 
 
-class Comparison(Struct, frozen=True):
+class ReportComparison(Struct, frozen=True):
     """The findings of two reports, by what became of them.
 
     ``changed`` has the earlier and the current finding where the severity differs. ``undecided`` has the codes of the
@@ -37,7 +37,7 @@ class Comparison(Struct, frozen=True):
         return has_new_problem or any(severity_of(after) > severity_of(before) for before, after in self.changed)
 
 
-def compare(before: ReportV1, after: ReportV1) -> Comparison:
+def compare(before: ReportV1, after: ReportV1) -> ReportComparison:
     """Sort the findings of two reports by what became of them.
 
     Findings are matched by ID, which is the same for the same problem in every run. Summaries are ignored.
@@ -61,7 +61,7 @@ def compare(before: ReportV1, after: ReportV1) -> Comparison:
     absent = _absent_from(after, earlier_by_id)
     # only a check that ran again shows that its finding is gone
     checked_codes = _completed_check_codes(after)
-    return Comparison(
+    return ReportComparison(
         new=tuple(new),
         gone=tuple(finding for finding in absent if finding.code in checked_codes),
         still=tuple(unchanged),
@@ -112,7 +112,7 @@ def _predecessors(finding: FindingV1, earlier_by_subject: dict[tuple[str, Subjec
     return [earlier_by_subject[key] for key in former_keys]
 
 
-def list_comparison(before: ReportV1, after: ReportV1, comparison: Comparison) -> str:
+def list_comparison(before: ReportV1, after: ReportV1, comparison: ReportComparison) -> str:
     """Return the comparison as text: a line with the counts, then a line for each finding, the new ones first."""
     counts = [f"{len(comparison.new)} new", f"{len(comparison.gone)} gone"]
     if comparison.changed:
@@ -136,7 +136,7 @@ def list_comparison(before: ReportV1, after: ReportV1, comparison: Comparison) -
     return ascii_only("\n".join(lines)) + "\n"
 
 
-def comparison_json(before: ReportV1, after: ReportV1, comparison: Comparison) -> str:
+def comparison_json(before: ReportV1, after: ReportV1, comparison: ReportComparison) -> str:
     """Return the comparison as JSON. It has only the IDs of the findings, because the reports have the rest."""
     document = {
         "schema": SCHEMA,

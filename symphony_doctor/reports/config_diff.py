@@ -6,11 +6,11 @@ import json
 from collections.abc import Iterator
 from typing import Any, Final
 
-from symphony_doctor.compare import Difference, differences
+from symphony_doctor.compare import SettingDifference, differences
 from symphony_doctor.formats.printable import one_line
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.configuration import NatsConfig, SymphonyConfig
-from symphony_doctor.model.evidence import Evidence, Missing, Seen, State
+from symphony_doctor.model.evidence import Evidence, EvidenceState, Missing, Seen
 from symphony_doctor.reports._words import ascii_only, plural
 from symphony_doctor.reports.fingerprint_help import fingerprint_help
 
@@ -22,12 +22,12 @@ _KEPT_END_LENGTH: Final = 14
 """Characters that are left of the end of a longer value."""
 
 
-def config_differences(cluster: Cluster) -> dict[str, tuple[Difference, ...]]:
+def config_differences(cluster: Cluster) -> dict[str, tuple[SettingDifference, ...]]:
     """Return, for each configuration file, the keys that differ between the nodes on which it could be read."""
     return {file: _differences_in(cluster, file) for file in FILES}
 
 
-def _differences_in(cluster: Cluster, file: str) -> tuple[Difference, ...]:
+def _differences_in(cluster: Cluster, file: str) -> tuple[SettingDifference, ...]:
     """Return the keys of one file that differ between nodes; none if it was read on fewer than two nodes.
 
     Secrets are omitted if their fingerprints cannot be compared.
@@ -74,13 +74,13 @@ def _why_not_compared(node: Node, *, only_requested: bool) -> Iterator[str]:
     """
     for file in FILES:
         config = _config_of(node, file)
-        if isinstance(config, Missing) and not (only_requested and config.state is State.NOT_ASKED):
+        if isinstance(config, Missing) and not (only_requested and config.state is EvidenceState.NOT_ASKED):
             yield config.why
     if isinstance(node.nats_config, Seen) and node.nats_config.value.unknown:
         yield node.nats_config.value.unresolved.why
 
 
-def list_differences(cluster: Cluster, differences_by_file: dict[str, tuple[Difference, ...]]) -> str:
+def list_differences(cluster: Cluster, differences_by_file: dict[str, tuple[SettingDifference, ...]]) -> str:
     """Return the text of `diff`: a table for each file, what could not be compared, and how to see masked values."""
     lines: list[str] = []
     for file, file_differences in differences_by_file.items():
@@ -100,7 +100,7 @@ def list_differences(cluster: Cluster, differences_by_file: dict[str, tuple[Diff
     return ascii_only("\n".join(lines).rstrip("\n")) + "\n"
 
 
-def _table(file_differences: tuple[Difference, ...], nodes: list[str]) -> list[str]:
+def _table(file_differences: tuple[SettingDifference, ...], nodes: list[str]) -> list[str]:
     """Return the lines of a table with a row for each key and a column for each node."""
     from tabulate import tabulate  # noqa: PLC0415 - it is imported only where a table is drawn
 
@@ -112,7 +112,7 @@ def _table(file_differences: tuple[Difference, ...], nodes: list[str]) -> list[s
     return [line.rstrip() for line in table.split("\n")]
 
 
-def _shown_values(differences_by_file: dict[str, tuple[Difference, ...]]) -> Iterator[tuple[str, str, str]]:
+def _shown_values(differences_by_file: dict[str, tuple[SettingDifference, ...]]) -> Iterator[tuple[str, str, str]]:
     """Yield the node, the place and the text of each value in the tables."""
     for file_differences in differences_by_file.values():
         for difference in file_differences:
@@ -120,18 +120,18 @@ def _shown_values(differences_by_file: dict[str, tuple[Difference, ...]]) -> Ite
                 yield node, where, text
 
 
-def differences_json(differences_by_file: dict[str, tuple[Difference, ...]]) -> str:
+def differences_json(differences_by_file: dict[str, tuple[SettingDifference, ...]]) -> str:
     """Return the differences as JSON: for each file and key, the value and its place on every node."""
     files = {file: list(map(_difference_document, keys)) for file, keys in differences_by_file.items()}
     return json.dumps({"schema": SCHEMA, "files": files}, indent=2) + "\n"
 
 
-def _difference_document(difference: Difference) -> dict[str, Any]:
+def _difference_document(difference: SettingDifference) -> dict[str, Any]:
     values = {node: {"value": value, "where": where} for node, (value, where) in difference.values.items()}
     return {"key": difference.key, "odd": list(difference.odd), "values": values}
 
 
-def _cell(difference: Difference, node: str) -> str:
+def _cell(difference: SettingDifference, node: str) -> str:
     """Return the value of a key on a node, shortened. An asterisk marks a value that deviates from the majority."""
     if node not in difference.values:
         return "(unknown)"

@@ -8,7 +8,7 @@ from typing import Final
 
 from symphony_doctor.formats.printable import one_line
 from symphony_doctor.model.lookup import by_key
-from symphony_doctor.model.timeline import UNPLANNED, Episode, Event, EventKind, Lane, Scope, Timeline
+from symphony_doctor.model.timeline import UNPLANNED, Episode, EventKind, Lane, OutageScope, Timeline, TimelineEvent
 from symphony_doctor.reports._words import clock, duration, listing, plural
 
 _EVENT_TEXTS: Final = {
@@ -33,7 +33,7 @@ _EVENT_TEXTS: Final = {
 }
 
 
-def event_words(event: Event) -> str:
+def event_text(event: TimelineEvent) -> str:
     """Return an event as a sentence without its full stop."""
     if event.kind is EventKind.ELECTION and not event.node:
         return "a peer forced new elections"
@@ -43,11 +43,11 @@ def event_words(event: Event) -> str:
     return _EVENT_TEXTS[event.kind].format(node=one_line(event.node), detail=one_line(event.detail)).rstrip(": ")
 
 
-def cause_words(episode: Episode) -> str:
+def cause_text(episode: Episode) -> str:
     """Return what came first, or the name of a rolling restart."""
     if episode.is_rolling_restart:
         return f"Rolling restart of {listing(dict.fromkeys(absence.node for absence in episode.absences), 5)}"
-    return event_words(episode.first)
+    return event_text(episode.first)
 
 
 def effects_of(episode: Episode) -> list[str]:
@@ -58,11 +58,11 @@ def effects_of(episode: Episode) -> list[str]:
     An episode is a period in the logs in which nodes were absent or writes failed. An outage or an episode is open if
     it has not ended yet.
     """
-    cut_off_nodes = dict.fromkeys(outage.node for outage in episode.outages if outage.scope is Scope.NODE)
+    cut_off_nodes = dict.fromkeys(outage.node for outage in episode.outages if outage.scope is OutageScope.NODE)
     labels = {
-        Scope.ALL: "no writes",
-        Scope.NODE: f"no writes through {listing(cut_off_nodes)}",
-        Scope.STREAMS: "some streams paused",
+        OutageScope.ALL: "no writes",
+        OutageScope.NODE: f"no writes through {listing(cut_off_nodes)}",
+        OutageScope.STREAMS: "some streams paused",
     }
     effects = []
     for scope, label in labels.items():
@@ -75,22 +75,22 @@ def effects_of(episode: Episode) -> list[str]:
     return effects
 
 
-def _is_still_going_on(episode: Episode, scope: Scope) -> bool:
+def _is_still_going_on(episode: Episode, scope: OutageScope) -> bool:
     """Tell whether an episode has an outage of this ``scope`` that has not ended yet."""
     return any(outage.is_open for outage in episode.outages if outage.scope is scope)
 
 
-def episode_words(episode: Episode) -> str:
+def episode_text(episode: Episode) -> str:
     """Return the cause and the effect: ``node2 was killed; no writes for 65 s``."""
-    return "; ".join(filter(None, (cause_words(episode), ", ".join(effects_of(episode)))))
+    return "; ".join(filter(None, (cause_text(episode), ", ".join(effects_of(episode)))))
 
 
 def headline_of(episode: Episode) -> str:
     """Return the cause and only the worst effect."""
-    return "; ".join((cause_words(episode), *effects_of(episode)[:1]))
+    return "; ".join((cause_text(episode), *effects_of(episode)[:1]))
 
 
-def length_words(episode: Episode) -> str:
+def length_text(episode: Episode) -> str:
     """Return how long an episode lasted; empty for a single moment."""
     if episode.is_open:
         return "not over"
@@ -104,7 +104,7 @@ def time_of_day(unix_time: float) -> str:
 
 def event_lines(episode: Episode) -> Iterator[tuple[str, str]]:
     """Yield the time and the sentence of each event. Equal events in a row share a line."""
-    for words, alike in groupby(episode.events, key=event_words):
+    for words, alike in groupby(episode.events, key=event_text):
         first, *more = alike
         count = f" ({len(more) + 1} times)" if more else ""
         caveat = " (time estimated)" if first.is_estimated else ""
@@ -113,7 +113,7 @@ def event_lines(episode: Episode) -> Iterator[tuple[str, str]]:
 
 def gap_lines(timeline: Timeline) -> Iterator[str]:
     """Yield the periods without a log, and the corrections of clocks."""
-    unread = by_key((one_line(lane.why) or _gap_words(timeline, lane), lane.node) for lane in timeline.lanes)
+    unread = by_key((one_line(lane.why) or _gap_text(timeline, lane), lane.node) for lane in timeline.lanes)
     yield from (f"No log of {listing(nodes)}: {words}" for words, nodes in unread.items() if words)
     for lane in timeline.lanes:
         if abs(lane.shift) >= 1:
@@ -122,7 +122,7 @@ def gap_lines(timeline: Timeline) -> Iterator[str]:
             yield f"The log of {one_line(lane.node)} is {offset} {direction}; its times are corrected"
 
 
-def _gap_words(timeline: Timeline, lane: Lane) -> str:
+def _gap_text(timeline: Timeline, lane: Lane) -> str:
     """Describe the periods of a timeline that the log of one node does not cover; empty if it covers all of it."""
     gaps = timeline.gaps(lane)
     if (timeline.since, timeline.until) in gaps:
@@ -152,10 +152,10 @@ def worst_incident(episodes: Iterable[Episode]) -> Episode | None:
     return max(incidents, key=weight, default=None)
 
 
-_BY_WEIGHT: Final = (Scope.ALL, Scope.NODE, Scope.STREAMS)
+_BY_WEIGHT: Final = (OutageScope.ALL, OutageScope.NODE, OutageScope.STREAMS)
 
 
-def summary_words(timeline: Timeline) -> str:
+def summary_text(timeline: Timeline) -> str:
     """Count the outages and unplanned stops in a timeline: ``1 outage, 2 unplanned stops``.
 
     If there are none, say so. But return an empty string instead while a node is still absent.
@@ -185,6 +185,6 @@ def _count_incidents(timeline: Timeline) -> str:
     return ", ".join(counts)
 
 
-def absent_words(timeline: Timeline) -> str:
+def absent_text(timeline: Timeline) -> str:
     """Name the nodes that have not returned; empty if all have."""
     return f"Still absent: {listing(timeline.absent)}" if timeline.absent else ""

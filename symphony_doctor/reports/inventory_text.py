@@ -13,7 +13,7 @@ from symphony_doctor.formats.printable import one_line
 _BARE = re.compile(r"[A-Za-z0-9_-]+")
 
 
-class Entry(Struct, frozen=True):
+class InventoryTextEntry(Struct, frozen=True):
     """A key with its value. ``why`` becomes a comment above it, and a ``proposed`` entry is commented out."""
 
     key: str
@@ -26,7 +26,7 @@ class Table(Struct, frozen=True):
     """The table of a node, or the top of the file where ``name`` is empty."""
 
     name: str
-    entries: tuple[Entry, ...]
+    entries: tuple[InventoryTextEntry, ...]
     why: str = ""
     proposed: bool = False
 

@@ -17,11 +17,11 @@ from symphony_doctor.model.probe import ProbeBucket, ProbeClient, ProbeResults, 
 from symphony_doctor.model.report import (
     BaselineChanges,
     CheckResult,
+    CheckStatus,
     MuteResult,
     NodeCoverage,
     Report,
     ReportedFinding,
-    Status,
 )
 from symphony_doctor.reports.json_claims import (
     ChangeV1,
@@ -414,9 +414,9 @@ def _summary(report: Report) -> SummaryV1:
         error=report.count(Severity.ERROR),
         warning=report.count(Severity.WARNING),
         info=report.count(Severity.INFO),
-        passed=len(report.results_of(Status.PASSED)),
-        skipped=len(report.results_of(Status.SKIPPED)),
-        crashed=len(report.results_of(Status.CRASHED)),
+        passed=len(report.results_of(CheckStatus.PASSED)),
+        skipped=len(report.results_of(CheckStatus.SKIPPED)),
+        crashed=len(report.results_of(CheckStatus.CRASHED)),
         muted=len(report.muted),
         coverage=coverage,
     )

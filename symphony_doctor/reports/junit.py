@@ -9,8 +9,8 @@ from xml.etree.ElementTree import Element, SubElement, indent, tostring
 
 from symphony_doctor.formats.printable import one_line
 from symphony_doctor.model.finding import Severity
-from symphony_doctor.model.report import CheckResult, Report, ReportedFinding, Status
-from symphony_doctor.reports._problems import described, remedy_lines
+from symphony_doctor.model.report import CheckResult, CheckStatus, Report, ReportedFinding
+from symphony_doctor.reports._problems import remedy_lines, remedy_text_lines
 
 _FORBIDDEN: Final = re.compile(r"[^\t\n\r\x20-\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]")
 """What no XML 1.0 document may hold, not even escaped."""
@@ -36,7 +36,7 @@ def _suite_attributes(report: Report) -> dict[str, str]:
 
     Each unavailable input is a further test with an error. A check whose faults are all muted counts as skipped.
     """
-    crashed = report.results_of(Status.CRASHED)
+    crashed = report.results_of(CheckStatus.CRASHED)
     failed_codes = {reported.code for reported in report.findings if reported.severity > Severity.INFO}
     muted_codes = {reported.code for reported in report.muted} - failed_codes - {result.code for result in crashed}
     unavailable_count = len(report.problems) + len(report.unseen)
@@ -45,7 +45,7 @@ def _suite_attributes(report: Report) -> dict[str, str]:
         "tests": str(len(report.results) + unavailable_count),
         "failures": str(len(failed_codes)),
         "errors": str(len(crashed) + unavailable_count),
-        "skipped": str(len(report.results_of(Status.SKIPPED)) + len(muted_codes)),
+        "skipped": str(len(report.results_of(CheckStatus.SKIPPED)) + len(muted_codes)),
         "time": f"{sum(result.duration_ms for result in report.results) / 1000:.3f}",
         "timestamp": datetime.fromtimestamp(report.generated_at, UTC).strftime("%Y-%m-%dT%H:%M:%S"),
     }
@@ -62,9 +62,9 @@ def _add_test_case(
         name=f"{_xml_line(result.code)} {_xml_line(result.name)}",
         time=f"{result.duration_ms / 1000:.3f}",
     )
-    if result.status is Status.CRASHED:
+    if result.status is CheckStatus.CRASHED:
         SubElement(case, "error", message=_xml_line(result.reason), type="crashed")
-    elif result.status is Status.SKIPPED:
+    elif result.status is CheckStatus.SKIPPED:
         SubElement(case, "skipped", message=_xml_line(result.reason))
     elif _is_muted(findings, muted):
         SubElement(case, "skipped", message=f"muted: {_xml_line(muted[0].finding.title)}")
@@ -102,7 +102,7 @@ def _details(reported: ReportedFinding) -> str:
         facts.append(f"explained by {reported.cause}")
     lines = [_xml_line(fact) for fact in facts]
     for remedy in finding.remedies:
-        action, *parts = described(remedy)
+        action, *parts = remedy_text_lines(remedy)
         lines.append(f"{_valid_xml(action)}:")
         lines += [f"  {_valid_xml(line)}" for line in (*parts, *remedy_lines(remedy))]
     return "\n".join(lines)

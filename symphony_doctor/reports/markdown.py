@@ -10,13 +10,13 @@ from msgspec.structs import replace
 from symphony_doctor.formats.printable import one_line
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.lookup import by_key
-from symphony_doctor.model.report import Report, ReportedFinding, Status
+from symphony_doctor.model.report import CheckStatus, Report, ReportedFinding
 from symphony_doctor.reports._problems import (
-    Problem,
-    Repair,
+    MergedRemedy,
+    ReportProblem,
     explained_groups,
     problems_of,
-    related_words,
+    related_text,
     remedy_lines,
     usual_repairs,
 )
@@ -57,7 +57,7 @@ def _table_row(cells: Iterable[str]) -> str:
     return f"| {' | '.join(map(_escape, cells))} |"
 
 
-def _problem_section(problem: Problem) -> Iterator[str]:
+def _problem_section(problem: ReportProblem) -> Iterator[str]:
     """Yield the lines for one problem: its heading, details, evidence, repairs and related findings."""
     yield f"## {problem.severity.word.upper()} {_escape(problem.code)} {_escape(problem.title)}"
     yield ""
@@ -72,11 +72,11 @@ def _problem_section(problem: Problem) -> Iterator[str]:
         yield from _repair_lines(repair)
     # the related findings get one line for each group, with their titles
     for label, findings in explained_groups(problem):
-        if headlines := related_words(problem, findings):
+        if headlines := related_text(problem, findings):
             yield from ("", f"{label}: {_escape(headlines)}")
 
 
-def _repair_lines(repair: Repair) -> Iterator[str]:
+def _repair_lines(repair: MergedRemedy) -> Iterator[str]:
     """Yield the title of a repair, its `fix` commands and its manual steps, each after an empty line.
 
     ``parts`` are labelled notes on the repair. Each of the ``blocks`` is a manual step: a sentence, and then its
@@ -96,7 +96,7 @@ def _repair_lines(repair: Repair) -> Iterator[str]:
             yield from ("", *_code_block(block.lines))
 
 
-def _fix_command_lines(repair: Repair) -> Iterator[str]:
+def _fix_command_lines(repair: MergedRemedy) -> Iterator[str]:
     """Yield where to run the `fix` commands of a repair, the commands, and a lead-in if manual steps follow."""
     if repair.fix_lead:
         yield from ("", _escape(repair.fix_lead))
@@ -143,7 +143,7 @@ def _servers(report: Report) -> Iterator[str]:
 def _coverage(report: Report) -> str:
     by_sources = by_key((", ".join(node.sources) or "nothing", node.name) for node in report.nodes)
     read_from = "; ".join(f"{sources} of {listing(names)}" for sources, names in by_sources.items()) or "nothing"
-    skipped_codes = [result.code for result in report.results_of(Status.SKIPPED) if result.unproven]
+    skipped_codes = [result.code for result in report.results_of(CheckStatus.SKIPPED) if result.unproven]
     return f"read: {read_from}" + (f"; skipped: {listing(skipped_codes)}" if skipped_codes else "")
 
 

@@ -6,7 +6,7 @@ from enum import IntEnum
 
 from symphony_doctor.formats.printable import one_line
 from symphony_doctor.model.finding import Severity
-from symphony_doctor.model.report import Report, Status
+from symphony_doctor.model.report import CheckStatus, Report
 from symphony_doctor.reports._summary import counted_verdict
 from symphony_doctor.reports._words import ascii_only
 
@@ -29,7 +29,7 @@ def status_of(report: Report) -> PluginStatus:
         return PluginStatus.CRITICAL
     if worst is Severity.WARNING or report.pending_restart:
         return PluginStatus.WARNING
-    is_incomplete = report.is_unproven or report.problems or report.results_of(Status.CRASHED) or report.is_partial
+    is_incomplete = report.is_unproven or report.problems or report.results_of(CheckStatus.CRASHED) or report.is_partial
     return PluginStatus.UNKNOWN if is_incomplete else PluginStatus.OK
 
 
@@ -51,7 +51,7 @@ def to_nagios(report: Report) -> str:
 def _performance_data(report: Report) -> str:
     """Return the numbers of findings by severity, of checks by status, and of nodes, as ``name=count`` pairs."""
     counts = {severity.word: report.count(severity) for severity in reversed(Severity)}
-    counts |= {status.value: len(report.results_of(status)) for status in Status}
+    counts |= {status.value: len(report.results_of(status)) for status in CheckStatus}
     counts["nodes"] = len(report.nodes)
     if report.mutes:
         counts["muted"] = len(report.muted)

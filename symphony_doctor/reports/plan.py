@@ -10,12 +10,12 @@ from symphony_doctor.model.blocks import block_lines, blocks_of
 from symphony_doctor.model.command import Command, Operation, shell_line
 from symphony_doctor.model.finding import Risk, Severity
 from symphony_doctor.model.lookup import by_key
-from symphony_doctor.model.plan import DeclinedStep, Outcome, PlannedRestart, PlannedStep
+from symphony_doctor.model.plan import PlannedRestart, PlannedStep, RefusedStep, StepOutcome
 from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.model.steps import AnyStep
 from symphony_doctor.model.words import join_names, wrap_line
 from symphony_doctor.reports._next_steps import repair_step
-from symphony_doctor.reports._problems import described
+from symphony_doctor.reports._problems import remedy_text_lines
 from symphony_doctor.reports._words import ascii_only
 
 _MAX_DECLINED = 3
@@ -78,8 +78,8 @@ def restart_lines(restart: PlannedRestart) -> list[str]:
         lines.append("a suspended process is resumed instead. A restart needs a confirmation, because it")
         lines += (f"loses {one_line(loss)}" for loss in restart.losses_unless_resumed)
     lines += (f"cost:  {one_line(consequence)}" for consequence in restart.consequences)
-    if restart.obstacle:
-        lines.append(f"only once this is resolved: {one_line(restart.obstacle)}")
+    if restart.refusal:
+        lines.append(f"only once this is resolved: {one_line(restart.refusal)}")
     return lines
 
 
@@ -94,12 +94,12 @@ def foreseen_lines(reported: ReportedFinding) -> list[str]:
     return lines
 
 
-def declined_text(steps: Collection[DeclinedStep], width: int | None = None) -> str:
+def refused_steps_text(steps: Collection[RefusedStep], width: int | None = None) -> str:
     """Return the problems that a plan does not repair, with the reasons; empty without any."""
     return _text(["", "Not repaired:", *_unrepaired_lines(steps)], width) if steps else ""
 
 
-def afterwards_text(outcomes: Iterable[Outcome], render: Render) -> str:
+def afterwards_text(outcomes: Iterable[StepOutcome], render: Render) -> str:
     """Return the commands that the operator must run to complete the applied repairs; empty without any."""
     applied_steps = [outcome.planned.step for outcome in outcomes if outcome.verdict.is_made]
     manual_steps = dict.fromkeys(chain.from_iterable(step.afterwards for step in applied_steps))
@@ -108,7 +108,7 @@ def afterwards_text(outcomes: Iterable[Outcome], render: Render) -> str:
     return f"To complete the repair:\n{_commands(render(manual_steps), 4)}"
 
 
-def left_text(report: Report, *, is_shown: bool = False, width: int | None = None) -> str:
+def manual_tasks_text(report: Report, *, is_shown: bool = False, width: int | None = None) -> str:
     """Return the list "To do by hand": each remaining problem, with the decision or the remedy that it needs.
 
     If the report itself ``is_shown`` to the same person, it has the remedies, so only the decisions are listed.
@@ -124,7 +124,7 @@ def left_text(report: Report, *, is_shown: bool = False, width: int | None = Non
         if finding.decision:
             lines.append(f"      {one_line(finding.decision)}")
         elif finding.remedies:
-            lines += [f"      {one_line(line)}" for line in described(finding.remedies[0])]
+            lines += [f"      {one_line(line)}" for line in remedy_text_lines(finding.remedies[0])]
     return _text(["To do by hand:", *lines], width) if lines else ""
 
 
@@ -133,7 +133,7 @@ def next_text(report: Report, diagnosis: str, width: int | None = None) -> str:
     if step := repair_step(report):
         return f"{step.words}:\n  {step.command}\n"
     if any(root.severity > Severity.INFO for root in report.roots):
-        return f"{left_text(report, width=width)}To see the steps:\n  {diagnosis}\n"
+        return f"{manual_tasks_text(report, width=width)}To see the steps:\n  {diagnosis}\n"
     return f"To see the rest:\n  {shell_line(*report.next_command)}\n" if report.next_command else ""
 
 
@@ -142,7 +142,7 @@ def _commands(commands: Iterable[Command | str], indent: int) -> str:
     return "".join(f"{' ' * indent}{line}\n" for line in block_lines(blocks_of(commands, in_order=True)))
 
 
-def is_alike(previous: PlannedStep, planned: PlannedStep) -> bool:
+def has_same_details(previous: PlannedStep, planned: PlannedStep) -> bool:
     """Tell whether a safe step has the same details as the previous one, so that a plan shows only its title.
 
     This keeps a plan for hundreds of streams short.
@@ -155,7 +155,7 @@ def is_alike(previous: PlannedStep, planned: PlannedStep) -> bool:
     )
 
 
-def _unrepaired_lines(steps: Iterable[DeclinedStep]) -> Iterator[str]:
+def _unrepaired_lines(steps: Iterable[RefusedStep]) -> Iterator[str]:
     """Yield the problems that are not repaired. Those of one check with the same reason share one line for it."""
     groups = by_key(((step.code, step.action, step.reason), one_line(step.problem)) for step in steps)
     for (code, action, reason), problems in groups.items():

@@ -70,7 +70,7 @@ def probe_lines(results: ProbeResults | None) -> Iterator[tuple[str, str]]:
     """Yield the label and the text of each line below the table: the bucket, OIDC, and why steps are unknown."""
     if results is None:
         return
-    if bucket_text := _bucket_words(results.bucket):
+    if bucket_text := _bucket_text(results.bucket):
         yield "Bucket", bucket_text
     yield from (("OIDC", text) for text in _provider_words(results.providers))
     yield from (("Unknown", text) for text in _unknown_step_reasons(results))
@@ -105,7 +105,7 @@ def _provider_words(providers: Evidence[tuple[OidcProvider, ...]]) -> Iterator[s
             yield f"skipped: {one_line(fetch.failure.why)}"
 
 
-def _bucket_words(bucket: ProbeBucket) -> str:
+def _bucket_text(bucket: ProbeBucket) -> str:
     """Say whether the temporary bucket was created and removed, and how many buckets of earlier probes were removed."""
     parts = []
     if bucket.create.seconds is not None:
@@ -121,7 +121,7 @@ def _bucket_words(bucket: ProbeBucket) -> str:
     return ", ".join(parts)
 
 
-def passed_words(results: ProbeResults) -> str:
+def passed_text(results: ProbeResults) -> str:
     """Say where a probe could log in: ``through 3 nodes and 1 public address``; empty if no login succeeded."""
     logged_in = [client for client in results.clients if client.login.is_passed]
     public_count = sum(client.is_public for client in logged_in)

@@ -20,14 +20,14 @@ _MIN_SHARE_FOR_ESTIMATE: Final = 0.02
 """The share of all files that must be read before the remaining time is estimated."""
 
 
-class Waiting(Struct, frozen=True):
+class PendingActivity(Struct, frozen=True):
     """An activity that the doctor waits for. ``until`` is its deadline in seconds of the clock, or 0 if unknown."""
 
     what: str
     until: float
 
 
-class Read(Struct, frozen=True):
+class FileReadProgress(Struct, frozen=True):
     """The number of files read from a node, and their share of all, from 0 to 1. Reading began at ``since``."""
 
     files: int
@@ -40,9 +40,9 @@ class Read(Struct, frozen=True):
 
 
 def progress_lines(
-    waiting: Mapping[str, Sequence[Waiting]],
+    waiting: Mapping[str, Sequence[PendingActivity]],
     nodes: Mapping[str, str],
-    files: Mapping[str, Read],
+    files: Mapping[str, FileReadProgress],
     *,
     began: float,
     now: float,
@@ -97,7 +97,12 @@ def first_result(server: Evidence[Server], routes: Evidence[tuple[Route, ...]]) 
 
 
 def _heading(
-    waiting: Mapping[str, Sequence[Waiting]], nodes: Mapping[str, str], began: float, now: float, *, stopped: bool
+    waiting: Mapping[str, Sequence[PendingActivity]],
+    nodes: Mapping[str, str],
+    began: float,
+    now: float,
+    *,
+    stopped: bool,
 ) -> str:
     """Return the first line of the display: the elapsed time, the finished nodes, and the time to the last deadline."""
     if stopped:
@@ -115,7 +120,7 @@ def _heading(
     return ", ".join(parts)
 
 
-def _activity_text(waiting: Sequence[Waiting], read: Read | None, now: float) -> str:
+def _activity_text(waiting: Sequence[PendingActivity], read: FileReadProgress | None, now: float) -> str:
     """Say what the doctor waits for on one node. While it reads files, add their number and the remaining time."""
     if not waiting:
         return "done"

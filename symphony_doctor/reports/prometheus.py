@@ -10,7 +10,7 @@ from prometheus_client import CollectorRegistry, Gauge, generate_latest
 from symphony_doctor.formats.printable import one_line
 from symphony_doctor.model.finding import Severity, account_of
 from symphony_doctor.model.probe import ProbeResults, ProbeStep
-from symphony_doctor.model.report import MuteState, Report, ReportedFinding, Status
+from symphony_doctor.model.report import CheckStatus, MuteState, Report, ReportedFinding
 from symphony_doctor.reports._summary import muted_by
 
 _FINDING_LABELS: Final = ("code", "name", "severity", "kind", "subject")
@@ -53,7 +53,7 @@ def _add_run(report: Report, cluster: str, gauge: Callable[..., Gauge]) -> None:
     gauge("run_timestamp_seconds", "Time of the diagnosis.").labels(cluster).set(report.generated_at)
     gauge("nodes", "Number of known nodes.").labels(cluster).set(len(report.nodes))
     by_status = gauge("rules", "Number of checks by status.", "status")
-    for status in Status:
+    for status in CheckStatus:
         by_status.labels(cluster, status.value).set(len(report.results_of(status)))
 
 

@@ -14,15 +14,15 @@ from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.command import shell_line
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.lookup import by_key
-from symphony_doctor.model.sizes import size_words
+from symphony_doctor.model.sizes import format_size
 from symphony_doctor.model.words import cut_middle, first_few, plural, wrap
-from symphony_doctor.safety.removal import MIN_FAULT_TOLERANT, Removal, StreamPlan, Treatment
+from symphony_doctor.safety.removal import MIN_FAULT_TOLERANT, RemovalPlan, StreamPlan, Treatment
 
 _WIDTH: Final = 79
 _MAX_NAMES: Final = 4
 
 
-class Status(StrEnum):
+class RemovalStatus(StrEnum):
     """How a call has ended."""
 
     PLANNED = "planned"
@@ -31,18 +31,18 @@ class Status(StrEnum):
     REMOVED = "removed"
 
 
-class Result(Struct, frozen=True):
+class RemovalResult(Struct, frozen=True):
     """The end of a call. ``problems`` keep the removal from being complete; ``advice`` is left to the operator."""
 
     node: str
-    status: Status
-    removal: Removal | None = None
+    status: RemovalStatus
+    removal: RemovalPlan | None = None
     problems: tuple[str, ...] = ()
     advice: tuple[str, ...] = ()
     compared: int = 0
 
 
-def plan_text(removal: Removal, step_lines: Iterable[str]) -> str:
+def plan_text(removal: RemovalPlan, step_lines: Iterable[str]) -> str:
     """Return the plan around the lines of its steps."""
     count = len(removal.remaining)
     verb = "are" if removal.further_servers else "is"
@@ -56,13 +56,13 @@ def plan_text(removal: Removal, step_lines: Iterable[str]) -> str:
     return "\n".join(lines)
 
 
-def preparation_lines(removal: Removal) -> Iterator[str]:
+def preparation_lines(removal: RemovalPlan) -> Iterator[str]:
     """Yield the changes of streams that make the node dispensable."""
     yield from _scale_up_lines(removal)
     yield from _stream_group_lines("Move to another node", removal.treated(Treatment.MOVE))
 
 
-def completion_lines(removal: Removal) -> Iterator[str]:
+def completion_lines(removal: RemovalPlan) -> Iterator[str]:
     """Yield the changes of streams after the removal of the peer."""
     yield from _stream_group_lines("Copy a replica to another node", removal.treated(Treatment.REPLACE))
     yield from _scaling_lines("down", removal.treated(Treatment.LOWER))
@@ -75,7 +75,7 @@ def _scaling_lines(direction: str, streams: Sequence[StreamPlan]) -> Iterator[st
         yield from _stream_group_lines(f"Scale {direction} to {replicas} replicas", alike)
 
 
-def _scale_up_lines(removal: Removal) -> Iterator[str]:
+def _scale_up_lines(removal: RemovalPlan) -> Iterator[str]:
     """Yield the changes that give streams and their consumers more replicas, or finish an interrupted change."""
     yield from _scaling_lines("up", removal.treated(Treatment.RAISE))
     interrupted = [stream for stream in removal.streams if stream.is_marked]
@@ -91,12 +91,12 @@ def _scale_up_lines(removal: Removal) -> Iterator[str]:
 def _stream_group_lines(action: str, streams: Sequence[StreamPlan]) -> list[str]:
     if not streams:
         return []
-    size = size_words(sum(stream.size for stream in streams))
+    size = format_size(sum(stream.size for stream in streams))
     names = first_few([cut_middle(stream.name, 40) for stream in streams], _MAX_NAMES)
     return [f"{action}: {plural(len(streams), 'stream')} of {size} ({names})."]
 
 
-def _few_replicas_lines(removal: Removal) -> Iterator[str]:
+def _few_replicas_lines(removal: RemovalPlan) -> Iterator[str]:
     """Yield the streams that keep too few replicas to tolerate a failure, with the first sentence of the reason."""
     vulnerable = [stream for stream in removal.streams if stream.why_few and stream.replicas < MIN_FAULT_TOLERANT]
     if vulnerable:
@@ -107,7 +107,7 @@ def _few_replicas_lines(removal: Removal) -> Iterator[str]:
         yield f"  and {len(vulnerable) - _MAX_NAMES} more; --json lists all"
 
 
-def _loss_lines(removal: Removal) -> Iterator[str]:
+def _loss_lines(removal: RemovalPlan) -> Iterator[str]:
     if removal.lost:
         verb = "have" if removal.further_servers else "has"
         yield one_line(f"DATA LOSS: only {removal.names} {verb} this data:")
@@ -137,7 +137,7 @@ def balancer_advice(cluster: Cluster, node: Node | None, name: str) -> tuple[str
     return tuple(advice) or (f"Remove {name} from the load balancer (UI, WebSocket and client ports) and from DNS.",)
 
 
-def restore_advice(removal: Removal, backups: str) -> Iterator[str]:
+def restore_advice(removal: RemovalPlan, backups: str) -> Iterator[str]:
     """Yield for each account with lost streams a sentence, and in a second line the command that restores them."""
     streams_by_account = by_key((loss.account, loss.stream) for loss in removal.lost if not loss.consumer)
     for account, names in streams_by_account.items():
@@ -153,7 +153,7 @@ def _advice_lines(advice: str, first: str = "  - ") -> Iterator[str]:
         yield f"    {one_line(command)}"
 
 
-def result_text(result: Result) -> str:
+def result_text(result: RemovalResult) -> str:
     """Return the end of the output of `remove-node`: its problems, the operator's tasks, and the verdict."""
     lines = []
     # ``removal`` is the plan, which was printed before, so an empty line separates the problems from it
@@ -169,15 +169,15 @@ def result_text(result: Result) -> str:
         lines.append("")
     comparison = f" {plural(result.compared, 'stream')} compared: no difference." if result.compared else ""
     verdicts = {
-        Status.PLANNED: "Nothing was changed.",
-        Status.REFUSED: f"{result.node} was not removed. Nothing was changed.",
-        Status.UNFINISHED: f"The removal of {result.node} is not complete. The same command continues it.",
-        Status.REMOVED: f"{result.node} is removed.{comparison}",
+        RemovalStatus.PLANNED: "Nothing was changed.",
+        RemovalStatus.REFUSED: f"{result.node} was not removed. Nothing was changed.",
+        RemovalStatus.UNFINISHED: f"The removal of {result.node} is not complete. The same command continues it.",
+        RemovalStatus.REMOVED: f"{result.node} is removed.{comparison}",
     }
     return "\n".join((*lines, _wrap(verdicts[result.status])))
 
 
-def result_document(result: Result) -> dict[str, Any]:
+def result_document(result: RemovalResult) -> dict[str, Any]:
     """Return the result, with the plan as it was at the start of the call."""
     removal = result.removal
     return {
@@ -190,7 +190,7 @@ def result_document(result: Result) -> dict[str, Any]:
     }
 
 
-def _plan_document(removal: Removal) -> dict[str, Any]:
+def _plan_document(removal: RemovalPlan) -> dict[str, Any]:
     """Return the plan of a removal for `--json`. It lists only the streams that change or keep too few replicas."""
     return {
         "is_up": removal.is_up,

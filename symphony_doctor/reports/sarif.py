@@ -14,8 +14,8 @@ from urllib.parse import quote
 from symphony_doctor.formats.printable import one_line, printable
 from symphony_doctor.model.finding import EvidenceEntry, Finding, Severity, Subject
 from symphony_doctor.model.lookup import by_key
-from symphony_doctor.model.report import CheckResult, Report, ReportedFinding, Status
-from symphony_doctor.reports._problems import described
+from symphony_doctor.model.report import CheckResult, CheckStatus, Report, ReportedFinding
+from symphony_doctor.reports._problems import remedy_text_lines
 from symphony_doctor.reports._summary import muted_by
 from symphony_doctor.reports.json_v1 import without_commands
 
@@ -116,11 +116,11 @@ def _invocation(report: Report) -> _Object:
     notifications = [_notification("error", text) for text in report.problems]
     notifications += [_notification("warning", text) for text in report.unseen]
     for result in report.results:
-        if result.status is Status.CRASHED:
+        if result.status is CheckStatus.CRASHED:
             notifications.append(_notification("error", f"crashed: {result.reason}", result.code))
-        elif result.status is Status.SKIPPED:
+        elif result.status is CheckStatus.SKIPPED:
             notifications.append(_notification("warning" if result.unproven else "note", result.reason, result.code))
-    has_failed = bool(report.problems or report.results_of(Status.CRASHED))
+    has_failed = bool(report.problems or report.results_of(CheckStatus.CRASHED))
     return {"executionSuccessful": not has_failed, "endTimeUtc": end_time, "toolExecutionNotifications": notifications}
 
 
@@ -159,7 +159,7 @@ def _result(
             "remedies": [
                 {
                     "title": one_line(remedy.text),
-                    "lines": list(described(remedy)),
+                    "lines": list(remedy_text_lines(remedy)),
                     "risk": remedy.risk.value,
                     "commands": list(remedy.lines),
                 }

@@ -10,15 +10,15 @@ from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import doctor_command
 from symphony_doctor.model.stateful_sets import pod_name_of, stateful_set_of
 from symphony_doctor.reports._words import listing, plural
-from symphony_doctor.safety.gate import Ground, objections
+from symphony_doctor.safety.gate import RefusalKind, refusals_of_stop
 from symphony_doctor.safety.removal import MIN_FAULT_TOLERANT
 from symphony_doctor.safety.scaled_down import scale_line
-from symphony_doctor.safety.stopping import StoppedStream, Stopping
+from symphony_doctor.safety.stopping import StopEffects, StoppedStream
 
 _MAX_LISTED: Final = 5
 
 
-def stopping_lines(prediction: Stopping, size: int) -> Iterator[str]:
+def stopping_lines(prediction: StopEffects, size: int) -> Iterator[str]:
     """Yield the answer of `ok-to-stop` for a cluster of ``size`` nodes: yes, no or unknown, and then the reasons."""
     if prediction.is_safe and not prediction.unknown:
         yield from _approval_lines(prediction, size)
@@ -28,9 +28,9 @@ def stopping_lines(prediction: Stopping, size: int) -> Iterator[str]:
     yield from _refusal_lines(prediction)
 
 
-def _refusal_lines(prediction: Stopping) -> Iterator[str]:
+def _refusal_lines(prediction: StopEffects) -> Iterator[str]:
     """Yield the reasons not to stop the nodes. Each is either a list of items, such as streams, or one sentence."""
-    for refusal in objections(prediction):
+    for refusal in refusals_of_stop(prediction):
         if refusal.items:
             yield f"- {refusal.text}:"
             yield from (f"    {one_line(item)}" for item in refusal.items[:_MAX_LISTED])
@@ -38,11 +38,11 @@ def _refusal_lines(prediction: Stopping) -> Iterator[str]:
                 yield f"    and {len(refusal.items) - _MAX_LISTED} more"
             yield f"  {refusal.advice}."
         else:
-            full_stop = "" if refusal.ground is Ground.UNKNOWN else "."
+            full_stop = "" if refusal.ground is RefusalKind.UNKNOWN else "."
             yield f"- {one_line(refusal.sentence)}{full_stop}"
 
 
-def _approval_lines(prediction: Stopping, size: int) -> Iterator[str]:
+def _approval_lines(prediction: StopEffects, size: int) -> Iterator[str]:
     """Yield the answer "Yes", the quorum that remains, and what is weakened while the nodes are down."""
     names = listing(prediction.nodes)
     if set(prediction.down) == set(prediction.nodes):
@@ -82,7 +82,7 @@ def scaling_lines(cluster: Cluster, names: Collection[str]) -> Iterator[str]:
     yield "Delete the claim of that pod before you scale up again."
 
 
-def stopping_document(prediction: Stopping) -> dict[str, Any]:
+def stopping_document(prediction: StopEffects) -> dict[str, Any]:
     """Return the answer of `ok-to-stop --json`. ``ok`` is ``None`` if no danger was found, but evidence is missing."""
     is_unknown = prediction.is_safe and prediction.unknown
     return {
@@ -124,6 +124,6 @@ def _stopped_stream_document(stopped: StoppedStream) -> dict[str, Any]:
     }
 
 
-def _danger_documents(prediction: Stopping) -> Iterator[dict[str, Any]]:
+def _danger_documents(prediction: StopEffects) -> Iterator[dict[str, Any]]:
     for loss in prediction.dangers:
         yield {"node": loss.node, "reason": loss.danger.value, "streams": [key.name for key in loss.streams]}

@@ -10,12 +10,12 @@ from msgspec import Struct
 
 from symphony_doctor.formats.printable import one_line
 from symphony_doctor.model.cluster import Cluster
-from symphony_doctor.model.evidence import Missing, Reason, Seen, State
+from symphony_doctor.model.evidence import EvidenceState, Missing, Reason, Seen
 from symphony_doctor.model.jetstream import Consumer, Stream
-from symphony_doctor.model.lookup import by_key, consumer_count_words, reported_consumers
-from symphony_doctor.model.overview import FAULTY, Copy, CopyState, Placement
+from symphony_doctor.model.lookup import by_key, describe_consumer_count, reported_consumers
+from symphony_doctor.model.overview import FAULTY, CopyState, PlacedReplica, Placement
 from symphony_doctor.model.policy import replicas_wanted
-from symphony_doctor.model.sizes import size_words
+from symphony_doctor.model.sizes import format_size
 from symphony_doctor.model.words import wrap
 from symphony_doctor.reports._words import ascii_only, plural, shorten
 from symphony_doctor.reports.json_parts import json_parts
@@ -23,7 +23,7 @@ from symphony_doctor.reports.json_parts import json_parts
 SCHEMA: Final = "symphony-doctor/streams/v1"
 
 
-class Filter(Struct, frozen=True):
+class StreamListFilter(Struct, frozen=True):
     """The streams to show: patterns such as ``KV_*`` for accounts and names, and whether to show only faulty ones."""
 
     accounts: tuple[str, ...] = ()
@@ -49,7 +49,7 @@ class StreamRow(Struct, frozen=True):
         return self.placement.is_faulty or (self.wanted is not None and self.placement.num_replicas < self.wanted)
 
 
-def stream_rows(cluster: Cluster, placements: Iterable[Placement], chosen: Filter) -> tuple[StreamRow, ...]:
+def stream_rows(cluster: Cluster, placements: Iterable[Placement], chosen: StreamListFilter) -> tuple[StreamRow, ...]:
     """Return a row for each stream that passes the filter, sorted by account and name."""
     placement_by_stream = {(placement.account, placement.stream): placement for placement in placements}
     wanted_replicas = replicas_wanted(cluster.size)
@@ -60,14 +60,14 @@ def stream_rows(cluster: Cluster, placements: Iterable[Placement], chosen: Filte
             stream=stream,
             placement=placement_by_stream[stream.account, stream.name],
             wanted=wanted_replicas if stream.config.is_file else None,
-            consumers=consumer_count_words(cluster, stream) if has_consumers else "",
+            consumers=describe_consumer_count(cluster, stream) if has_consumers else "",
         )
         if _is_chosen(row, chosen):
             rows.append(row)
     return tuple(sorted(rows, key=lambda row: (row.stream.account_name, row.stream.account, row.stream.name)))
 
 
-def _is_chosen(row: StreamRow, chosen: Filter) -> bool:
+def _is_chosen(row: StreamRow, chosen: StreamListFilter) -> bool:
     stream = row.stream
     return (
         (_matches(stream.account, chosen.accounts) or _matches(stream.account_name, chosen.accounts))
@@ -167,7 +167,7 @@ def _cells(row: StreamRow, nodes: list[str]) -> list[str]:
         one_line(", ".join((*followers, *outside_cluster))),
         one_line(", ".join((*faulty, *outside_cluster))),
         f"{state.messages:,}" if state is not None else "",
-        size_words(state.stored_bytes, is_short=True) if state is not None else "",
+        format_size(state.stored_bytes, is_short=True) if state is not None else "",
         row.consumers,
         one_line(_on_disk_text(row, node_count=len(nodes))),
     ]
@@ -197,7 +197,7 @@ def _replica_count_text(row: StreamRow) -> str:
 _UNLISTED_STATES: Final = frozenset({CopyState.LEADER, CopyState.NONE, CopyState.UNKNOWN})
 
 
-def _replica_text(name: str, copy: Copy) -> str:
+def _replica_text(name: str, copy: PlacedReplica) -> str:
     if copy.state is CopyState.LAGGING:
         return f"{name} ({copy.lag:,} behind)"
     return f"{name} ({copy.state.value.upper()})" if copy.state in FAULTY else name
@@ -261,7 +261,7 @@ def unknown_stream_lines(cluster: Cluster, *, asked: bool = False) -> Iterator[s
     """
     for node in cluster.nodes:
         streams = node.streams
-        if isinstance(streams, Missing) and not (asked and streams.state is State.NOT_ASKED):
+        if isinstance(streams, Missing) and not (asked and streams.state is EvidenceState.NOT_ASKED):
             yield f"{node.name}: {streams.why}"
         elif isinstance(streams, Seen) and streams.lacking is not None and streams.lacking.reason is Reason.ENCRYPTED:
             yield f"{node.name}: {streams.lacking.why}"

@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-from symphony_doctor.model.sizes import size_words
+from symphony_doctor.model.sizes import format_size
 from symphony_doctor.reports._words import duration
 
 _REPORT_INTERVAL_SECONDS: Final = 5.0
@@ -14,7 +14,7 @@ _BYTES_PER_STREAM: Final = 1024 * 1024
 """The requests for one stream take about as long as this many bytes."""
 
 
-class Progress:
+class StreamWorkProgress:
     """Counts the streams and the stored bytes that are done, and estimates the remaining time.
 
     An archive is compressed, so a stream can end before its stored size is reached.
@@ -25,13 +25,13 @@ class Progress:
         streams: int,
         size: int = 0,
         clock: Callable[[], float] = time.monotonic,
-        tell: Callable[[str], None] | None = None,
+        notify: Callable[[str], None] | None = None,
     ) -> None:
-        """Start the clock for ``streams`` streams of ``size`` bytes. ``tell`` gets a line every few seconds."""
+        """Start the clock for ``streams`` streams of ``size`` bytes. ``notify`` gets a line every few seconds."""
         self._streams = streams
         self._size = size
         self._clock = clock
-        self._print_line = tell
+        self._print_line = notify
         self._began = self._reported_at = clock()
         self._finished_streams = self._finished_bytes = 0
         self._reused_bytes = 0  # of streams that ended without any transfer; they do not count for the speed
@@ -65,7 +65,7 @@ class Progress:
         total_bytes = max(self._size, done_bytes)
         text = f"{self._finished_streams:,} of {total_streams:,} streams"
         if total_bytes:
-            text += f", {size_words(done_bytes)} of {size_words(total_bytes)}"
+            text += f", {format_size(done_bytes)} of {format_size(total_bytes)}"
 
         # work is measured in bytes, with a fixed amount for the requests of each stream
         work_done = done_bytes - self._reused_bytes + _BYTES_PER_STREAM * self._finished_streams

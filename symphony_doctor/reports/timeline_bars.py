@@ -8,7 +8,7 @@ from typing import NamedTuple
 from msgspec import Struct
 
 from symphony_doctor.formats.printable import one_line
-from symphony_doctor.model.timeline import DOWN, Lane, Scope, Timeline
+from symphony_doctor.model.timeline import DOWN, Lane, OutageScope, Timeline
 
 
 class BarState(StrEnum):
@@ -71,7 +71,7 @@ def _write_periods(timeline: Timeline) -> list[_Period]:
     ]
     for episode in timeline.episodes:
         for outage in episode.outages:
-            state = BarState.DOWN if outage.scope is Scope.ALL else BarState.PARTLY
+            state = BarState.DOWN if outage.scope is OutageScope.ALL else BarState.PARTLY
             periods.append(_Period(state, outage.at, outage.until))
     return periods
 

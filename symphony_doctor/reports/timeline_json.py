@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from symphony_doctor.model.timeline import Episode, Event, Lane, Timeline
+from symphony_doctor.model.timeline import Episode, Lane, Timeline, TimelineEvent
 from symphony_doctor.reports._words import clock
-from symphony_doctor.reports.episode_words import episode_words, event_words
+from symphony_doctor.reports.episode_words import episode_text, event_text
 
 SCHEMA: Final = "symphony-doctor/timeline/v1"
 
@@ -38,7 +38,7 @@ def _episode(episode: Episode) -> dict[str, Any]:
     return {
         **_period(episode.at, episode.until),
         "is_open": episode.is_open,
-        "summary": episode_words(episode),
+        "summary": episode_text(episode),
         "first": _event(episode.first),
         "events": [_event(event) for event in episode.events],
         "outages": [
@@ -48,12 +48,12 @@ def _episode(episode: Episode) -> dict[str, Any]:
     }
 
 
-def _event(event: Event) -> dict[str, Any]:
+def _event(event: TimelineEvent) -> dict[str, Any]:
     return {
         "at": _time(event.at),
         "kind": event.kind.value,
         "node": event.node or None,
-        "text": event_words(event),
+        "text": event_text(event),
         "is_estimated": event.is_estimated,
     }
 

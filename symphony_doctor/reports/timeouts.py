@@ -25,7 +25,7 @@ def _kind(missing: Missing) -> Reason | str:
     return Reason.LOG_TIMED_OUT if missing.reason is Reason.LOG_TIMED_OUT else one_line(missing.why)
 
 
-def timeout_words(report: Report) -> str:
+def timeout_text(report: Report) -> str:
     """Return a summary of the timeouts without a final period, or an empty string if there are none."""
     if not report.timeouts:
         return ""

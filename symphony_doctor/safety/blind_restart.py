@@ -15,13 +15,13 @@ from symphony_doctor.model.jetstream import Replica, Stream, StreamState, unlist
 from symphony_doctor.model.lookup import streams_with_rebuilt_index
 from symphony_doctor.model.quorum import has_gateways, quorum_of
 from symphony_doctor.model.raft import peer_id
-from symphony_doctor.safety.gate import Consent, Gate, Ground
+from symphony_doctor.safety.gate import AcceptedRisks, Gate, RefusalKind
 from symphony_doctor.safety.next_start import cannot_start
 from symphony_doctor.safety.node_store import StreamKey, denied_data, meta_store, stream_directories
-from symphony_doctor.safety.unit_faults import unit_obstacle
+from symphony_doctor.safety.unit_faults import blocking_unit_fault
 
 
-def is_blind(cluster: Cluster) -> bool:
+def reports_no_streams(cluster: Cluster) -> bool:
     """Tell whether servers are up but none reports its streams, as without credentials of the system account."""
     nodes_up = [node for node in cluster.nodes if node.is_up]
     return bool(nodes_up) and not any(isinstance(node.jetstream, Seen) for node in nodes_up)
@@ -52,7 +52,7 @@ def _has_replicated_memory_stream(cluster: Cluster) -> bool:
     return any(not stream.config.is_file and stream.config.num_replicas != 1 for stream in cluster.streams)
 
 
-def consent_to_restart(cluster: Cluster, node: Node, *, pauses: bool) -> Consent:
+def accepted_risks_of_restart(cluster: Cluster, node: Node, *, pauses: bool) -> AcceptedRisks:
     """Return the risks that a person accepts with the restart that gives the doctor the system account.
 
     On a single server, these are all except a lost quorum and the loss of data on disk. With ``pauses``, the plan
@@ -60,14 +60,19 @@ def consent_to_restart(cluster: Cluster, node: Node, *, pauses: bool) -> Consent
     is. Unknown risks of a running node are always accepted, because only the system account could see them.
     """
     if cluster.size == 1:
-        return Consent(planned=frozenset(Ground) - {Ground.QUORUM, Ground.VOLUME, Ground.NEXT_START, Ground.EDIT})
+        return AcceptedRisks(
+            planned=frozenset(RefusalKind)
+            - {RefusalKind.QUORUM, RefusalKind.VOLUME, RefusalKind.NEXT_START, RefusalKind.EDIT}
+        )
     if pauses:
-        return Consent(planned=frozenset({Ground.QUORUM, Ground.REPLICAS, Ground.SINGLE_COPY, Ground.UNKNOWN}))
+        return AcceptedRisks(
+            planned=frozenset({RefusalKind.QUORUM, RefusalKind.REPLICAS, RefusalKind.SINGLE_COPY, RefusalKind.UNKNOWN})
+        )
     # a stream or a consumer with one replica is away for seconds, and cannot be scaled without credentials
-    return Consent(unknown=node.is_up, planned=frozenset({Ground.SINGLE_COPY}))
+    return AcceptedRisks(unknown=node.is_up, planned=frozenset({RefusalKind.SINGLE_COPY}))
 
 
-def restart_obstacle(gate: Gate, node: Node, operation: Operation, *, pauses: bool = False) -> str:
+def refusal_of_key_restart(gate: Gate, node: Node, operation: Operation, *, pauses: bool = False) -> str:
     """Return why a node must not start or restart just to load the signing key; empty if it may.
 
     The key gives the doctor the system account. With ``pauses``, the cluster may lose its quorum during the restart.
@@ -80,8 +85,8 @@ def restart_obstacle(gate: Gate, node: Node, operation: Operation, *, pauses: bo
         return f"{name} must not {operation} now: no other node has the files of {streams[0]}"
     if risk := _risk_of_incomplete_leader(cluster, node):
         return f"{name} must not {operation} now: {risk}"
-    accepted_risks = consent_to_restart(cluster, node, pauses=pauses)
-    if refusals := gate.without_consent((name,), operation, accepted_risks):
+    accepted_risks = accepted_risks_of_restart(cluster, node, pauses=pauses)
+    if refusals := gate.unaccepted_refusals((name,), operation, accepted_risks):
         return f"{name} must not {operation} now: {refusals[0].clause}"
     return ""
 
@@ -90,7 +95,7 @@ def _why_unfit_to_load_key(cluster: Cluster, node: Node) -> str:
     """Return why a node would not start as a working peer that can pass a signing key on; empty if it would."""
     if not node.is_up and _is_outside_meta_group(cluster, node):
         return f"{node.name} is not a peer of the meta group"
-    if cannot_start(node) or unit_obstacle(cluster, node):
+    if cannot_start(node) or blocking_unit_fault(cluster, node):
         return f"{node.name} cannot start with its present configuration"
     if denied_data(node):
         return f"{node.name} cannot use a part of its data, because another user owns it"

@@ -10,10 +10,10 @@ from symphony_doctor.model.command import Operation
 from symphony_doctor.model.jetstream import Stream
 from symphony_doctor.model.retention import led_state
 from symphony_doctor.model.words import first_few
-from symphony_doctor.safety.gate import Gate, Ground
+from symphony_doctor.safety.gate import Gate, RefusalKind
 
 _GROUNDS_AGAINST_RETURN: Final = frozenset(
-    {Ground.CONFIGURATION, Ground.NEXT_START, Ground.EDIT, Ground.CERTIFICATE, Ground.VOLUME}
+    {RefusalKind.CONFIGURATION, RefusalKind.NEXT_START, RefusalKind.EDIT, RefusalKind.CERTIFICATE, RefusalKind.VOLUME}
 )
 
 
@@ -70,5 +70,5 @@ def _has_lost_leader(stream: Stream, before: Cluster) -> bool:
 
 def could_restart(cluster: Cluster, node: Node) -> bool:
     """Tell whether a running node would come back soundly with the files that it has in this snapshot."""
-    refusals = Gate(cluster, is_preview=True).objections((node.name,), Operation.RESTART)
+    refusals = Gate(cluster, is_preview=True).gate_refusals((node.name,), Operation.RESTART)
     return node.is_up and _GROUNDS_AGAINST_RETURN.isdisjoint(refusal.ground for refusal in refusals)

@@ -6,7 +6,7 @@ from symphony_doctor.model.cluster import Node
 from symphony_doctor.model.configuration import NatsConfig
 from symphony_doctor.model.lookup import items_of
 from symphony_doctor.model.retention import number
-from symphony_doctor.model.sizes import size_words
+from symphony_doctor.model.sizes import format_size
 from symphony_doctor.safety.preflight import with_headroom
 from symphony_doctor.safety.room import default_file_limit
 
@@ -37,25 +37,25 @@ def lack_of_room(
     """
     if not copy_bytes:
         return ""
-    requirement = f"a copy needs {size_words(copy_bytes)}"
+    requirement = f"a copy needs {format_size(copy_bytes)}"
     if copy_bytes > free_bytes:
-        return f"{requirement}, but only {size_words(free_bytes)} are free"
+        return f"{requirement}, but only {format_size(free_bytes)} are free"
     free_bytes_after_copy = free_bytes - copy_bytes
     if with_headroom(copy_bytes) > free_bytes:
         return (
-            f"{requirement}, and would leave only {size_words(free_bytes_after_copy)} for the server. Enlarge the disk"
+            f"{requirement}, and would leave only {format_size(free_bytes_after_copy)} for the server. Enlarge the disk"
         )
     if _has_fixed_file_limit(config):
         return ""  # the limit does not depend on the free space
     limit = default_file_limit(free_bytes_after_copy, store_bytes, version)
     if limit < with_headroom(store_bytes):
-        usage = f"it stores {size_words(store_bytes)}"
+        usage = f"it stores {format_size(store_bytes)}"
     elif limit < reserved_bytes:
-        usage = f"its streams reserve {size_words(reserved_bytes)} with max_bytes"
+        usage = f"its streams reserve {format_size(reserved_bytes)} with max_bytes"
     else:
         return ""
     return (
-        f"{requirement}. That lowers the server's limit to {size_words(limit)}, and {usage}. "
+        f"{requirement}. That lowers the server's limit to {format_size(limit)}, and {usage}. "
         "Set jetstream.max_file, or enlarge the disk"
     )
 

@@ -30,7 +30,7 @@ from symphony_doctor.safety.node_store import StreamKey, former_system_account, 
 _REJECTIONS: Final = frozenset({Reason.IDENTITY_REFUSED, Reason.CREDENTIALS_REFUSED, Reason.NOT_SYSTEM_ACCOUNT})
 
 
-class Identity(Struct, frozen=True):
+class IdentityKeys(Struct, frozen=True):
     """The identity in one file, or that of a running server. All values are public keys."""
 
     signers: frozenset[str]
@@ -40,12 +40,12 @@ class Identity(Struct, frozen=True):
     """the accounts whose JWTs or seeds the file contains"""
 
 
-def identity_in(node: Node, file: str) -> Identity | None:
+def identity_in(node: Node, file: str) -> IdentityKeys | None:
     """Return the identity in nats.config or symphony.config of a node; ``None`` if it is unread, absent or damaged."""
     return _nats_identity(node) if file == NATS else _symphony_identity(node)
 
 
-def _nats_identity(node: Node) -> Identity | None:
+def _nats_identity(node: Node) -> IdentityKeys | None:
     """Return the identity in a node's nats.config.
 
     ``None`` if the file was not read, has no operator or an invalid one, or has an unusable system account.
@@ -57,10 +57,10 @@ def _nats_identity(node: Node) -> Identity | None:
     if not operators or len(operators) < len(config.operators):
         return None
     preloaded = frozenset(entry.account for entry in config.preload)
-    return Identity(account_signers(operators), configured_system_account(config), preloaded)
+    return IdentityKeys(account_signers(operators), configured_system_account(config), preloaded)
 
 
-def _symphony_identity(node: Node) -> Identity | None:
+def _symphony_identity(node: Node) -> IdentityKeys | None:
     """Return the identity in a node's symphony.config: the keys that may sign accounts, and the accounts it names.
 
     The signers come from the valid operator JWTs and the operator seeds. Return ``None`` if the file has neither, or
@@ -78,7 +78,7 @@ def _symphony_identity(node: Node) -> Identity | None:
         return None
     all_keys = seed_keys.union(token.subject for token in tokens)
     accounts = frozenset(filter(is_account_key, all_keys))
-    return Identity(signers, _system_account_named_by(operators), accounts=accounts)
+    return IdentityKeys(signers, _system_account_named_by(operators), accounts=accounts)
 
 
 def _operator_and_account_keys(config: SymphonyConfig) -> set[str]:
@@ -91,12 +91,12 @@ def _system_account_named_by(operators: Iterable[Token]) -> str | None:
     return next((token.system_account for token in operators if token.system_account), None)
 
 
-def _running_identity(node: Node) -> Identity | None:
+def _running_identity(node: Node) -> IdentityKeys | None:
     """Return the identity that a server reports; ``None`` without the JWTs of its operators."""
     if not isinstance(node.server, Seen) or not node.server.value.operators:
         return None
     server = node.server.value
-    return Identity(account_signers(server.operators), server.system_account)
+    return IdentityKeys(account_signers(server.operators), server.system_account)
 
 
 def _valid_operators(values: Iterable[object]) -> list[Token]:
@@ -119,7 +119,7 @@ def _rejects_login(node: Node) -> bool:
     return any(isinstance(login, Missing) and login.reason in _REJECTIONS for login in (node.server, node.ping))
 
 
-def _has_other_symphony_account(identity: Identity, refused_streams: Iterable[StreamKey]) -> bool:
+def _has_other_symphony_account(identity: IdentityKeys, refused_streams: Iterable[StreamKey]) -> bool:
     """Tell whether an identity has a Symphony account of its own, and refuses the one with Symphony's stored buckets.
 
     ``refused_streams`` are the streams on a node whose accounts the identity does not trust.
@@ -268,7 +268,7 @@ class DataIdentity:
             accounts_with_streams & refused_accounts
         )
 
-    def _is_of_other_cluster(self, node: Node, identity: Identity) -> bool:
+    def _is_of_other_cluster(self, node: Node, identity: IdentityKeys) -> bool:
         """Tell whether an identity belongs to another cluster than the data on a node does.
 
         The identity must refuse the account of a stream on the node. That alone also happens when an operator has lost
@@ -285,7 +285,7 @@ class DataIdentity:
         refuses_stored_system_account = not refused_accounts.isdisjoint(other_system_accounts)
         return refuses_stored_system_account or _has_other_symphony_account(identity, refused_streams)
 
-    def _is_identity_of_data(self, identity: Identity) -> bool:
+    def _is_identity_of_data(self, identity: IdentityKeys) -> bool:
         """Tell whether an identity trusts an account with user streams, or else one with any streams.
 
         The latter counts only if the accounts that it refuses have no user streams either.
@@ -300,7 +300,7 @@ class DataIdentity:
         names = chain.from_iterable(self._streams_by_account.get(account, ()) for account in accounts)
         return any(name not in SYSTEM_BUCKETS for name in names)
 
-    def _accounts_refused_by(self, identity: Identity) -> frozenset[str]:
+    def _accounts_refused_by(self, identity: IdentityKeys) -> frozenset[str]:
         """Return the accounts whose JWTs no key of an identity has signed, except those that its file contains."""
         if identity.signers not in self._refused_by_signers:
             accounts = self._cluster.accounts
@@ -329,7 +329,7 @@ class DataIdentity:
         """Tell whether a node has streams and will start clustered, so that its data depends on a meta group."""
         return bool(held_streams(node)) and will_be_clustered(node, self._cluster)
 
-    def _is_correction(self, former_account: str, identity: Identity) -> bool:
+    def _is_correction(self, former_account: str, identity: IdentityKeys) -> bool:
         """Tell whether ``identity`` fits the data, while the system account that it replaced is of another operator."""
         return former_account in self._accounts_refused_by(identity) and self._is_identity_of_data(identity)
 

@@ -19,7 +19,7 @@ from symphony_doctor.model.certificate import Port
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.configuration import Listen, NatsConfig
 from symphony_doctor.model.effective import FileState, file_state, option_for
-from symphony_doctor.model.evidence import Missing, Reason, Seen, State
+from symphony_doctor.model.evidence import EvidenceState, Missing, Reason, Seen
 from symphony_doctor.model.file_times import is_written_since_start
 from symphony_doctor.model.identity import Token
 from symphony_doctor.model.listeners import ALL_INTERFACES, DEFAULT_UI_PORT
@@ -133,7 +133,11 @@ def _dropped_from_symphony_config(cluster: Cluster, node: Node) -> Iterator[Drop
 def _has_lost_symphony_config(node: Node) -> bool:
     """Tell whether a node's symphony.config is empty, absent or unreadable in the directory where the node runs."""
     file = node.symphony_config
-    is_unusable = not file.value.settings if isinstance(file, Seen) else file.state in {State.ABSENT, State.UNREADABLE}
+    is_unusable = (
+        not file.value.settings
+        if isinstance(file, Seen)
+        else file.state in {EvidenceState.ABSENT, EvidenceState.UNREADABLE}
+    )
     is_original_directory = node.has_process or isinstance(node.pod, Seen)
     return is_unusable and is_original_directory
 

@@ -13,7 +13,7 @@ from typing import Final
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.configuration import Listen, NatsConfig, Setting, SymphonyConfig
 from symphony_doctor.model.edits import IDENTITY
-from symphony_doctor.model.evidence import Missing, Seen, State
+from symphony_doctor.model.evidence import EvidenceState, Missing, Seen
 from symphony_doctor.model.identity import Token
 from symphony_doctor.model.listeners import FIRST_FREE_PORT
 from symphony_doctor.model.shared_host import taken_ports
@@ -65,7 +65,7 @@ def is_unusable(evidence: Seen[NatsConfig] | Seen[SymphonyConfig] | Missing) -> 
         # only a nats.config has parts that the doctor could not resolve
         unresolved = getattr(evidence.value, "unknown", ())
         return not evidence.value.settings and not unresolved
-    return evidence.state in {State.ABSENT, State.UNREADABLE}
+    return evidence.state in {EvidenceState.ABSENT, EvidenceState.UNREADABLE}
 
 
 def is_not_set_up(node: Node) -> bool:
@@ -467,7 +467,7 @@ def reserved_ui_port(cluster: Cluster, node: Node) -> Setting | None:
 
 def _runs_without_ui(node: Node) -> bool:
     """Tell whether a node's process runs, but its UI is unreachable."""
-    return isinstance(node.ui, Missing) and node.ui.state is State.UNREACHABLE and node.has_process
+    return isinstance(node.ui, Missing) and node.ui.state is EvidenceState.UNREACHABLE and node.has_process
 
 
 def _symphony_models(cluster: Cluster, node: Node) -> list[tuple[str, SymphonyConfig]]:

@@ -23,11 +23,11 @@ from symphony_doctor.model.shared_host import have_same_store_path, store_sharer
 from symphony_doctor.model.stateful_sets import blocks_stateful_set
 from symphony_doctor.model.words import cut_middle, first_few, join_names, plural
 from symphony_doctor.safety.dropped_settings import dropped_settings
-from symphony_doctor.safety.lost_machines import separated_holders
+from symphony_doctor.safety.lost_machines import running_nodes_without_routes
 from symphony_doctor.safety.only_copies import PlacedConsumer
-from symphony_doctor.safety.prediction import Danger, Loss, Prediction
-from symphony_doctor.safety.refusal import danger_words
-from symphony_doctor.safety.stopping import StoppedStream, Stopping, shared_stores, stopping
+from symphony_doctor.safety.prediction import Danger, PredictedLoss, Prediction
+from symphony_doctor.safety.refusal import describe_risk
+from symphony_doctor.safety.stopping import StopEffects, StoppedStream, shared_stores, stopping
 
 _COMMON_START: Final = re.compile("^(The|Data|Unknown)\\b(?!-)")
 """The first word of a refusal that does not begin with a name, and so can be put in lower case."""
@@ -52,7 +52,7 @@ _DANGERS_OF_DAMAGED_DATA: Final = frozenset({Danger.STORE_GONE, Danger.FILES_GON
 """The dangers that come from the data of a running node, and not from its configuration."""
 
 
-class Ground(Enum):
+class RefusalKind(Enum):
     """The kind of a reason why the gate refuses to stop or start nodes."""
 
     QUORUM = auto()
@@ -79,25 +79,25 @@ NODE_DOWN: Final[Causes] = frozenset((code, "") for code in ("QU001", "QU002", "
 OTHER_IDENTITY: Final[Causes] = frozenset((code, "") for code in ("ID001", "ID002", "ID003", "ID008"))
 
 _CHECKS: Final = {
-    Ground.NEXT_START: ("DL001", "DL002", "DL003", "DL004", "DL005", "DL007", "DL008", "ID008", "CF014", "JS038"),
-    Ground.CONFIGURATION: ("CF001", "CF006", "CF007", "CF015", "CF016", "ID005", "JS014", "JS037"),
-    Ground.EDIT: ("CF001", "CF014", "CF019"),
-    Ground.CERTIFICATE: ("RT007", "SV003", "SV016"),
+    RefusalKind.NEXT_START: ("DL001", "DL002", "DL003", "DL004", "DL005", "DL007", "DL008", "ID008", "CF014", "JS038"),
+    RefusalKind.CONFIGURATION: ("CF001", "CF006", "CF007", "CF015", "CF016", "ID005", "JS014", "JS037"),
+    RefusalKind.EDIT: ("CF001", "CF014", "CF019"),
+    RefusalKind.CERTIFICATE: ("RT007", "SV003", "SV016"),
 }
 """The checks that report the reason for a refusal as a finding on its node."""
 
 
-def causes_of(ground: Ground, node: str) -> Causes:
+def causes_of(ground: RefusalKind, node: str) -> Causes:
     """Return the findings that can report why a node must not stop or start."""
-    if ground is Ground.QUORUM:
+    if ground is RefusalKind.QUORUM:
         return NODE_DOWN | {("JS007", "")}
     return frozenset((code, node) for code in _CHECKS.get(ground, ()))
 
 
-class Objection(Struct, frozen=True):
+class GateRefusal(Struct, frozen=True):
     """A reason not to stop nodes, the streams or consumers that it concerns, and what to do first."""
 
-    ground: Ground
+    ground: RefusalKind
     text: str
     items: tuple[str, ...] = ()
     advice: str = ""
@@ -119,7 +119,7 @@ class Objection(Struct, frozen=True):
         return f"{self.text}: {first_few(self.items, 3)}" if self.items else self.text
 
 
-class Consent(Struct, frozen=True):
+class AcceptedRisks(Struct, frozen=True):
     """The risks and costs of a stop that a person accepts.
 
     ``pauses``: streams and consumers with one or two replicas are unavailable while their node is down. ``unknown``:
@@ -129,7 +129,7 @@ class Consent(Struct, frozen=True):
     pauses: bool = False
     unknown: bool = False
     losses: frozenset[str] = frozenset()
-    planned: frozenset[Ground] = frozenset()
+    planned: frozenset[RefusalKind] = frozenset()
     """the refusals that a confirmed plan has named or deals with itself; nothing else covers the quorum or a disk"""
     down: bool = False
     """nodes that are down may be stopped, because they do not start again with their present files"""
@@ -141,9 +141,9 @@ class Consent(Struct, frozen=True):
     @property
     def is_outage(self) -> bool:
         """Tell whether every kind of refusal is overridden, as for a planned outage."""
-        return self.planned == frozenset(Ground) and not self.excluded_dangers
+        return self.planned == frozenset(RefusalKind) and not self.excluded_dangers
 
-    def covers(self, refusal: Objection, effects: Stopping) -> bool:
+    def covers(self, refusal: GateRefusal, effects: StopEffects) -> bool:
         """Tell whether the accepted risks override a refusal of the gate to a stop with these predicted ``effects``.
 
         They do if the confirmed plan has announced this kind of refusal, if the nodes are down already and stopping
@@ -153,18 +153,18 @@ class Consent(Struct, frozen=True):
         are_all_down = set(effects.down) == set(effects.nodes)
         return is_announced or (self.down and are_all_down) or self._accepts_cost(refusal, effects)
 
-    def _accepts_cost(self, refusal: Objection, effects: Stopping) -> bool:
+    def _accepts_cost(self, refusal: GateRefusal, effects: StopEffects) -> bool:
         """Tell whether the person has accepted the cost that a refusal names: lost memory, unknown effects or a pause.
 
         Unknown effects are acceptable only while the meta group keeps its quorum. No other kind of refusal is.
         """
-        if refusal.ground is Ground.MEMORY:
+        if refusal.ground is RefusalKind.MEMORY:
             return self._accepts_loss_of_memory(refusal.items, effects.nodes)
-        if refusal.ground is Ground.UNKNOWN:
+        if refusal.ground is RefusalKind.UNKNOWN:
             return self.unknown and effects.keeps_quorum
-        if refusal.ground is Ground.REPLICAS:
+        if refusal.ground is RefusalKind.REPLICAS:
             return self.pauses and _are_other_replicas_healthy(effects)
-        return self.pauses and refusal.ground is Ground.SINGLE_COPY
+        return self.pauses and refusal.ground is RefusalKind.SINGLE_COPY
 
     def _accepts_loss_of_memory(self, items: Sequence[str], nodes: Iterable[str]) -> bool:
         """Tell whether the loss of all these ``items`` is accepted, or that of everything in the ``nodes``' memory."""
@@ -172,7 +172,7 @@ class Consent(Struct, frozen=True):
         return are_items_accepted or self.losses.issuperset(nodes)
 
 
-def _are_other_replicas_healthy(effects: Stopping) -> bool:
+def _are_other_replicas_healthy(effects: StopEffects) -> bool:
     """Tell whether a stop interrupts streams only because they have too few replicas, not because one is faulty.
 
     A stream with two replicas pauses whenever one of them stops, which a person can accept. If a stream with three
@@ -185,7 +185,7 @@ def _are_other_replicas_healthy(effects: Stopping) -> bool:
     return have_streams_all_others and not consumers_lacking_a_replica
 
 
-OUTAGE: Final = Consent(planned=frozenset(Ground))
+OUTAGE: Final = AcceptedRisks(planned=frozenset(RefusalKind))
 """The accepted risks of a plan that interrupts the whole service, and that protects the data itself."""
 
 
@@ -199,13 +199,13 @@ class Gate:
         """
         self.cluster = cluster
         self._is_preview = is_preview
-        self._stoppings: dict[tuple[str, ...], Stopping] = {}
+        self._stoppings: dict[tuple[str, ...], StopEffects] = {}
         """a cache of the predicted effects, by the names of the nodes that stop together"""
 
     @property
     def _non_voting_nodes(self) -> frozenset[str]:
         """The names of the nodes that are up, but take no part in the meta group."""
-        return absent_members(self.cluster) | separated_holders(self.cluster)
+        return absent_members(self.cluster) | running_nodes_without_routes(self.cluster)
 
     @property
     def has_quorum(self) -> bool:
@@ -225,14 +225,14 @@ class Gate:
             out_of_service |= {node.name for node in self.cluster.nodes if blocks_stateful_set(node)}
         return self.cluster.size > 1 and not out_of_service.issuperset(names)
 
-    def stopping(self, names: Iterable[str]) -> Stopping:
+    def stopping(self, names: Iterable[str]) -> StopEffects:
         """Return all consequences of stopping some nodes together."""
         nodes = tuple(names)
         if nodes not in self._stoppings:
             self._stoppings[nodes] = stopping(self.cluster, nodes, is_preview=self._is_preview)
         return self._stoppings[nodes]
 
-    def objections(self, names: Iterable[str], operation: Operation = Operation.RESTART) -> tuple[Objection, ...]:
+    def gate_refusals(self, names: Iterable[str], operation: Operation = Operation.RESTART) -> tuple[GateRefusal, ...]:
         """Return the reasons not to start, stop or restart nodes for a repair; none if it is known to be safe.
 
         A start is judged only by the data that it can destroy. A stop is judged like a restart. Unlike in
@@ -240,30 +240,36 @@ class Gate:
         """
         nodes = tuple(names)
         if operation is Operation.START:
-            return tuple(self._objections_to_start(nodes))
+            return tuple(self._refusals_of_start(nodes))
         effects = self.stopping(nodes)
         if operation is Operation.STOP:
             # A stop keeps the pod, unlike a restart. So it does not matter whether the StatefulSet could recreate it.
             effects = replace(effects, awaited_pods=(), failing_template=())
         edit_refusals = tuple(self._refusals_of_edits(nodes))
         if self.serves(nodes):
-            return (*objections(effects), *edit_refusals)
+            return (*refusals_of_stop(effects), *edit_refusals)
         return (*self._refusals_of_persistent_harm(nodes, effects), *edit_refusals)
 
-    def _refusals_of_persistent_harm(self, nodes: tuple[str, ...], effects: Stopping) -> tuple[Objection, ...]:
+    def _refusals_of_persistent_harm(self, nodes: tuple[str, ...], effects: StopEffects) -> tuple[GateRefusal, ...]:
         """Return the reasons not to stop nodes on which no other node relies, given the ``effects`` of that stop.
 
         The cluster already works without these nodes, or has no others, so the stop costs no availability. Only harm
         that outlasts the stop counts, such as lost data or a start that would fail, and any doubt about such a loss.
         """
-        persistent_grounds = {Ground.MEMORY, Ground.VOLUME, Ground.NEXT_START, Ground.CONFIGURATION, Ground.LOADING}
+        persistent_grounds = {
+            RefusalKind.MEMORY,
+            RefusalKind.VOLUME,
+            RefusalKind.NEXT_START,
+            RefusalKind.CONFIGURATION,
+            RefusalKind.LOADING,
+        }
         risks = Prediction(self.cluster).forecast(Operation.RESTART, nodes).risks
-        persistent_harms = [refusal for refusal in objections(effects) if refusal.ground in persistent_grounds]
-        possible_losses = [risk for risk in risks if not isinstance(risk, Loss)]
-        doubts = [Objection(Ground.UNKNOWN, danger_words(risk)) for risk in possible_losses]
+        persistent_harms = [refusal for refusal in refusals_of_stop(effects) if refusal.ground in persistent_grounds]
+        possible_losses = [risk for risk in risks if not isinstance(risk, PredictedLoss)]
+        doubts = [GateRefusal(RefusalKind.UNKNOWN, describe_risk(risk)) for risk in possible_losses]
         return (*self._refusals_of_last_peer(nodes), *persistent_harms, *doubts)
 
-    def _refusals_of_edits(self, nodes: tuple[str, ...]) -> Iterator[Objection]:
+    def _refusals_of_edits(self, nodes: tuple[str, ...]) -> Iterator[GateRefusal]:
         """Yield a refusal for each of these nodes whose edited files would drop a setting at its next start.
 
         ``ok-to-stop`` does not apply this rule: it leaves the decision about edits to its caller.
@@ -272,26 +278,26 @@ class Gate:
             if node.name in nodes and (dropped := dropped_settings(self.cluster, node)):
                 keys = join_names(setting.key for setting in dropped)
                 text = f"The files of {node.name} were edited, and it could start without its present {keys}"
-                yield Objection(Ground.EDIT, text, advice=repair_advice())
+                yield GateRefusal(RefusalKind.EDIT, text, advice=repair_advice())
 
-    def _refusals_of_last_peer(self, nodes: tuple[str, ...]) -> Iterator[Objection]:
+    def _refusals_of_last_peer(self, nodes: tuple[str, ...]) -> Iterator[GateRefusal]:
         """Yield a refusal to stop the last peer of a cluster: after a start, a clustered server waits for a route."""
         for node in self.cluster.nodes:
             if node.name in nodes and is_last_peer(node):
                 text = f"{node.name} is the last node of its cluster, and would refuse writes after its next start"
-                yield Objection(Ground.QUORUM, text, advice="Add nodes with the `join` command first")
+                yield GateRefusal(RefusalKind.QUORUM, text, advice="Add nodes with the `join` command first")
 
-    def _objections_to_start(self, nodes: tuple[str, ...]) -> Iterator[Objection]:
+    def _refusals_of_start(self, nodes: tuple[str, ...]) -> Iterator[GateRefusal]:
         """Yield a refusal for each certain or possible loss of data at the start of some nodes."""
         for node, other in shared_stores(self.cluster, nodes):
             yield _shared_store_refusal(node, other)
         for risk in Prediction(self.cluster).forecast(Operation.START, nodes).risks:
-            if isinstance(risk, Loss):
-                yield Objection(Ground.NEXT_START, danger_words(risk), danger=risk.danger)
+            if isinstance(risk, PredictedLoss):
+                yield GateRefusal(RefusalKind.NEXT_START, describe_risk(risk), danger=risk.danger)
             else:
-                yield Objection(Ground.UNKNOWN, danger_words(risk))
+                yield GateRefusal(RefusalKind.UNKNOWN, describe_risk(risk))
 
-    def veto(self, node: Node) -> Objection | None:
+    def absolute_refusal(self, node: Node) -> GateRefusal | None:
         """Return a refusal to start a node on the store of another node; ``None`` if it has its own store.
 
         No accepted risk overrides this refusal, not even a planned outage. A node that the doctor starts runs where
@@ -302,17 +308,17 @@ class Gate:
                 return _shared_store_refusal(node.name, other.name)
         return None
 
-    def without_consent(
-        self, names: Sequence[str], operation: Operation, accepted_risks: Consent
-    ) -> tuple[Objection, ...]:
+    def unaccepted_refusals(
+        self, names: Sequence[str], operation: Operation, accepted_risks: AcceptedRisks
+    ) -> tuple[GateRefusal, ...]:
         """Return the refusals of an operation on some nodes that the accepted risks do not override."""
         return tuple(
             refusal
-            for refusal in self.objections(names, operation)
+            for refusal in self.gate_refusals(names, operation)
             if not accepted_risks.covers(refusal, self.stopping(names))
         )
 
-    def consent_to_step(self, names: Sequence[str], *, is_gated: bool) -> Consent:
+    def accepted_risks_of_step(self, names: Sequence[str], *, is_gated: bool) -> AcceptedRisks:
         """Return the risks that a person accepts by confirming a step of `fix` that has these nodes down at once.
 
         If the step stops a majority, or the quorum is lost already, it is a planned outage and accepts everything.
@@ -326,16 +332,18 @@ class Gate:
         """
         if len(names) >= self.cluster.majority or not self.has_quorum:
             return OUTAGE
-        foreseen_grounds = {refusal.ground for refusal in self.objections(names)}
+        foreseen_grounds = {refusal.ground for refusal in self.gate_refusals(names)}
         if not is_gated:
-            foreseen_grounds.discard(Ground.QUORUM)
+            foreseen_grounds.discard(RefusalKind.QUORUM)
         # these still block the step if they arise only after it was planned
-        blocking_grounds = {Ground.QUORUM, Ground.MEMORY, Ground.CONFIGURATION} - foreseen_grounds
+        blocking_grounds = {RefusalKind.QUORUM, RefusalKind.MEMORY, RefusalKind.CONFIGURATION} - foreseen_grounds
         foreseen_dangers = {loss.danger for loss in self.stopping(names).dangers}
         blocking_dangers = _DANGERS_OF_DAMAGED_DATA - foreseen_dangers
-        return Consent(planned=frozenset(Ground) - blocking_grounds, down=True, excluded_dangers=blocking_dangers)
+        return AcceptedRisks(
+            planned=frozenset(RefusalKind) - blocking_grounds, down=True, excluded_dangers=blocking_dangers
+        )
 
-    def consent_to_start(self, name: str) -> Consent:
+    def accepted_risks_of_start(self, name: str) -> AcceptedRisks:
         """Return the risks that a person accepts by confirming a step of `fix` that starts this node.
 
         These are all risks to the node's own data: the step prepares it, and a restore point keeps the streams at
@@ -343,9 +351,9 @@ class Gate:
         But a majority of empty nodes destroys the data of other nodes. So that danger blocks the start, unless this
         snapshot, from before the step, foresees it.
         """
-        foreseen_dangers = {refusal.danger for refusal in self.objections((name,), Operation.START)}
-        return Consent(
-            planned=frozenset(Ground), excluded_dangers=frozenset({Danger.EMPTY_MAJORITY} - foreseen_dangers)
+        foreseen_dangers = {refusal.danger for refusal in self.gate_refusals((name,), Operation.START)}
+        return AcceptedRisks(
+            planned=frozenset(RefusalKind), excluded_dangers=frozenset({Danger.EMPTY_MAJORITY} - foreseen_dangers)
         )
 
 
@@ -353,85 +361,85 @@ def _reports_no_route(node: Node) -> bool:
     return isinstance(node.routes, Seen) and not node.routes.is_inferred and not node.routes.value
 
 
-def objections(effects: Stopping) -> Iterator[Objection]:
+def refusals_of_stop(effects: StopEffects) -> Iterator[GateRefusal]:
     """Yield all reasons not to stop nodes, the worst first."""
-    if not effects.keeps_quorum and not effects.is_blind:
+    if not effects.keeps_quorum and not effects.lacks_stream_list:
         counts = f"{plural(effects.peers_left, 'node')} would remain up, {effects.peers_needed} are needed"
         advice = "Add a third node first" if effects.is_whole_pair else "Start the nodes that are down first"
-        yield Objection(Ground.QUORUM, f"Quorum: {counts}, so all writes would stop", advice=advice)
+        yield GateRefusal(RefusalKind.QUORUM, f"Quorum: {counts}, so all writes would stop", advice=advice)
     elif not effects.keeps_quorum:
         # is_blind: the quorum depends on nodes whose state is unknown
-        yield Objection(Ground.UNKNOWN, "Unknown: whether enough other nodes are up to keep the quorum")
+        yield GateRefusal(RefusalKind.UNKNOWN, "Unknown: whether enough other nodes are up to keep the quorum")
     yield from _refusals_of_data_loss(effects)
     yield from _refusals_of_return(effects)
     yield from _refusals_of_outages(effects)
     for node, reason in effects.unknown:
         prefix = f"Unknown for {node}" if node else "Unknown"
-        yield Objection(Ground.UNKNOWN, f"{prefix}: {reason}")
+        yield GateRefusal(RefusalKind.UNKNOWN, f"{prefix}: {reason}")
 
 
-def _refusals_of_return(effects: Stopping) -> Iterator[Objection]:
+def _refusals_of_return(effects: StopEffects) -> Iterator[GateRefusal]:
     """Yield a refusal for each reason why a node would not start again, or would not rejoin its cluster safely."""
     for node in effects.unstartable:
         text = f"{node} could not start again with its present configuration"
-        yield Objection(Ground.CONFIGURATION, text, advice=repair_advice())
+        yield GateRefusal(RefusalKind.CONFIGURATION, text, advice=repair_advice())
     for unit_fault in effects.wrong_units:
         text = f"The node would not come back, because {unit_fault}"
-        yield Objection(Ground.CONFIGURATION, text, advice="Correct the unit first")
+        yield GateRefusal(RefusalKind.CONFIGURATION, text, advice="Correct the unit first")
     yield from _refusals_in_kubernetes(effects)
     for node, other in effects.shared_stores:
         yield _shared_store_refusal(node, other)
     for node in effects.denied:
         text = f"{node} may not start again, because another user owns a part of its data"
-        yield Objection(Ground.CONFIGURATION, text, advice=repair_advice())
+        yield GateRefusal(RefusalKind.CONFIGURATION, text, advice=repair_advice())
     for node, certificate_flaw in effects.refused:
-        yield Objection(
-            Ground.CERTIFICATE, f"{node} could not rejoin the cluster: {certificate_flaw}", advice=repair_advice()
+        yield GateRefusal(
+            RefusalKind.CERTIFICATE, f"{node} could not rejoin the cluster: {certificate_flaw}", advice=repair_advice()
         )
     for node in effects.loading:
-        yield Objection(Ground.LOADING, f"{node} is still loading its streams, and after a stop it begins again")
+        yield GateRefusal(RefusalKind.LOADING, f"{node} is still loading its streams, and after a stop it begins again")
     for node, stream in effects.older_copies:
         text = f"{node} has an older copy of {stream}, which could lead and drop the newer messages"
-        yield Objection(Ground.LOADING, text, advice="Let the other nodes load the stream first")
+        yield GateRefusal(RefusalKind.LOADING, text, advice="Let the other nodes load the stream first")
 
 
-def _refusals_in_kubernetes(effects: Stopping) -> Iterator[Objection]:
+def _refusals_in_kubernetes(effects: StopEffects) -> Iterator[GateRefusal]:
     """Yield the reasons why the new pods of the nodes would not be created, not run, or not find their peers."""
     for node, pod in effects.awaited_pods:
         text = f"{node} would not come back, because its StatefulSet creates no pod until {pod} is ready"
-        yield Objection(Ground.QUORUM, text, advice=f"Repair {pod} first")
+        yield GateRefusal(RefusalKind.QUORUM, text, advice=f"Repair {pod} first")
     for node, pod in effects.failing_template:
         text = f"{node} may not come back, because its new pod would get the template with which {pod} does not run"
-        yield Objection(Ground.CONFIGURATION, text, advice=repair_advice())
+        yield GateRefusal(RefusalKind.CONFIGURATION, text, advice=repair_advice())
     for node, reason in effects.without_routes:
         text = f"{node} may not find the other nodes after a start, because {reason}"
-        yield Objection(Ground.CONFIGURATION, text, advice=repair_advice())
+        yield GateRefusal(RefusalKind.CONFIGURATION, text, advice=repair_advice())
 
 
-def _shared_store_refusal(node: str, other: str) -> Objection:
+def _shared_store_refusal(node: str, other: str) -> GateRefusal:
     text = f"{node} has the same store as {other}, and each would delete streams of the other at its start"
-    return Objection(Ground.CONFIGURATION, text, advice="Correct store_dir or the working directory first")
+    return GateRefusal(RefusalKind.CONFIGURATION, text, advice="Correct store_dir or the working directory first")
 
 
-def _refusals_of_data_loss(effects: Stopping) -> Iterator[Objection]:
+def _refusals_of_data_loss(effects: StopEffects) -> Iterator[GateRefusal]:
     """Yield the refusals for lost data: in memory, on a volume that is not persistent, or at the next start."""
     if effects.lost:
-        yield Objection(
-            Ground.MEMORY,
+        yield GateRefusal(
+            RefusalKind.MEMORY,
             "Data that is only in memory would be lost",
             items=tuple(copy.words for copy in effects.lost),
             advice="Scale these to more replicas first, or back them up",
         )
     for node in effects.volatile:
         text = f"The data of {node} is not known to be on a persistent volume, and a new pod would start without it"
-        yield Objection(Ground.VOLUME, text)
+        yield GateRefusal(RefusalKind.VOLUME, text)
     for loss in effects.dangers:
         template = _DANGER_TEXTS.get(loss.danger, _DEFAULT_DANGER_TEXT)
         text = template.format(node=loss.node, streams=plural(len(loss.streams), "stream"))
-        yield Objection(Ground.NEXT_START, text, advice=repair_advice(), danger=loss.danger)
+        yield GateRefusal(RefusalKind.NEXT_START, text, advice=repair_advice(), danger=loss.danger)
 
 
-def _refusals_of_outages(effects: Stopping) -> Iterator[Objection]:
+def _refusals_of_outages(effects: StopEffects) -> Iterator[GateRefusal]:
     """Yield the refusals for streams and consumers that are unavailable while the nodes are down.
 
     ``effects.stopped_consumers`` have too few replicas to lose one. ``effects.consumers`` lack a replica even before
@@ -439,8 +447,8 @@ def _refusals_of_outages(effects: Stopping) -> Iterator[Objection]:
     """
     if effects.unavailable:
         is_replicated = any(stopped.stream.config.num_replicas > 1 for stopped in effects.unavailable)
-        ground = Ground.REPLICAS if is_replicated else Ground.SINGLE_COPY
-        yield Objection(
+        ground = RefusalKind.REPLICAS if is_replicated else RefusalKind.SINGLE_COPY
+        yield GateRefusal(
             ground,
             f"{plural(len(effects.unavailable), 'stream')} would be unavailable",
             items=tuple(map(_describe_stream, effects.unavailable)),
@@ -451,15 +459,15 @@ def _refusals_of_outages(effects: Stopping) -> Iterator[Objection]:
         if not all(consumer.has_durable_name for consumer in effects.stopped_consumers):
             # `nats consumer edit` refuses these
             advice += ". For a consumer without a durable name, set num_replicas in its client"
-        yield Objection(
-            Ground.SINGLE_COPY,
+        yield GateRefusal(
+            RefusalKind.SINGLE_COPY,
             f"{plural(len(effects.stopped_consumers), 'consumer')} would deliver nothing",
             items=tuple(map(_describe_consumer, effects.stopped_consumers)),
             advice=advice,
         )
     if effects.consumers:
         text = f"{plural(len(effects.consumers), 'consumer')} could stop because a replica is already missing"
-        yield Objection(Ground.REPLICAS, f"{text}: {first_few(effects.consumers, 5)}")
+        yield GateRefusal(RefusalKind.REPLICAS, f"{text}: {first_few(effects.consumers, 5)}")
 
 
 def _describe_consumer(consumer: PlacedConsumer) -> str:

@@ -1,10 +1,10 @@
 """The ledger: streams and consumers before a change, compared with every replica afterwards.
 
-``jetstream.ledger`` sends the requests. A ``Record`` is stored with ``msgspec.to_builtins`` and read with
+``jetstream.ledger`` sends the requests. A ``LedgerRecord`` is stored with ``msgspec.to_builtins`` and read with
 ``msgspec.convert``.
 
 Clients keep writing and servers respond at different moments, so the counts of two replicas need not be equal. A
-follower is complete only if two readings show ``Relation.SAME`` between it and its leader, in both directions.
+follower is complete only if two readings show ``ReplicaRelation.SAME`` between it and its leader, in both directions.
 """
 
 from __future__ import annotations
@@ -18,20 +18,20 @@ from typing import Any, Final
 from msgspec import Struct
 
 from symphony_doctor.model import timing
-from symphony_doctor.model.copy_comparison import Comparison, Copy, Relation
+from symphony_doctor.model.copy_comparison import ReplicaComparison, ReplicaNumbers, ReplicaRelation
 from symphony_doctor.model.retention import SIZE_LIMITS
-from symphony_doctor.model.scaling_mark import unpinned, without_mark
+from symphony_doctor.model.scaling_mark import without_replica_limit, without_scaling_note
 
 _REMOVING_SETTINGS: Final = ("max_age", "allow_msg_ttl", "allow_rollup_hdrs", "allow_msg_schedules", "mirror")
 
 
-class Position(Struct, frozen=True):
+class ConsumerPosition(Struct, frozen=True):
     """A consumer's position, as a stream sequence and a consumer sequence."""
 
     stream: int
     consumer: int
 
-    def is_before(self, other: Position) -> bool:
+    def is_before(self, other: ConsumerPosition) -> bool:
         """Tell whether both the stream sequence and the consumer sequence are lower than in another position.
 
         One is not enough: only a leader skips filtered messages, and a recreated consumer counts from zero.
@@ -45,8 +45,8 @@ class ConsumerCopy(Struct, frozen=True):
     name: str
     config: dict[str, Any]
     created: str
-    delivered: Position
-    acknowledged: Position
+    delivered: ConsumerPosition
+    acknowledged: ConsumerPosition
     leader: str
     members: tuple[str, ...]
 
@@ -73,14 +73,14 @@ class StreamCopy(Struct, frozen=True):
         max_age = (self.config.get("max_age") or 0) / timing.NANOSECONDS
         return self.first if 0 < max_age <= self.span + timing.REPLICATION else 0
 
-    def on(self, server: str, since: int = 0) -> Copy:
-        """Return the messages from the sequence ``since`` on as a ``Copy`` on ``server``, which counts as current."""
+    def on(self, server: str, since: int = 0) -> ReplicaNumbers:
+        """Return the messages from the sequence ``since`` on, as the numbers of a current replica on ``server``."""
         first = max(self.first, since)
         messages = max(0, self.messages - (first - self.first))
-        return Copy(node=server, last=self.last, last_at=0.0, messages=messages, first=first, is_current=True)
+        return ReplicaNumbers(node=server, last=self.last, last_at=0.0, messages=messages, first=first, is_current=True)
 
 
-class Record(Struct, frozen=True):
+class LedgerRecord(Struct, frozen=True):
     """Streams of one account before a change. ``full`` are the limits that were reached already."""
 
     account: str
@@ -88,7 +88,7 @@ class Record(Struct, frozen=True):
     full: tuple[str, ...] = ()
 
 
-class Reading(Struct, frozen=True):
+class LedgerReading(Struct, frozen=True):
     """Copies by stream and server at about one moment.
 
     ``has_followers`` is false if only leaders were queried. ``absent`` are the streams that are known not to exist.
@@ -104,7 +104,7 @@ class Reading(Struct, frozen=True):
         return leaders[0] if len(leaders) == 1 else None
 
 
-class Kind(StrEnum):
+class DifferenceKind(StrEnum):
     """Kind of a difference."""
 
     UNKNOWN = "unknown"
@@ -116,13 +116,13 @@ class Kind(StrEnum):
     FULL = "full"
 
 
-class Difference(Struct, frozen=True):
+class LedgerDifference(Struct, frozen=True):
     """A difference from the record, or a failure to compare. ``server`` has the incomplete copy.
 
     ``stream`` is empty if the difference concerns the whole account.
     """
 
-    kind: Kind
+    kind: DifferenceKind
     stream: str
     text: str
     server: str = ""
@@ -146,7 +146,7 @@ def origin_key(origin: Mapping[str, Any]) -> str:
     return json.dumps([_without_defaults(part) or None for part in parts], sort_keys=True)
 
 
-def followed(silent: Mapping[str, float]) -> list[str]:
+def followed_origins(silent: Mapping[str, float]) -> list[str]:
     """Return the keys of the origins that a mirror or a stream with sources had recent contact with.
 
     ``silent`` has the seconds since the last contact by ``origin_key``, and -1 for never.
@@ -209,13 +209,13 @@ def full_servers(varz: Mapping[str, Mapping[str, Any]]) -> tuple[str, ...]:
     return tuple(reached)
 
 
-def newly_full(record: Record, full: Iterable[str]) -> list[Difference]:
+def newly_full(record: LedgerRecord, full: Iterable[str]) -> list[LedgerDifference]:
     """Return a difference for each storage limit that the change has filled.
 
     ``full`` describes the limits that are reached now, and ``record.full`` those that were before the change.
     """
     return [
-        Difference(Kind.FULL, "", f"{limit} is reached, so clients cannot write")
+        LedgerDifference(DifferenceKind.FULL, "", f"{limit} is reached, so clients cannot write")
         for limit in full
         if limit not in record.full
     ]
@@ -244,8 +244,13 @@ def _without_defaults(value: Any) -> Any:  # noqa: ANN401 - any JSON
 
 
 def compare(
-    record: Record, earlier: Reading, later: Reading, replicas: Mapping[str, int], *, allows_deletion: bool
-) -> list[Difference]:
+    record: LedgerRecord,
+    earlier: LedgerReading,
+    later: LedgerReading,
+    replicas: Mapping[str, int],
+    *,
+    allows_deletion: bool,
+) -> list[LedgerDifference]:
     """Return how streams differ from their ``record`` of before a change, and how their replicas differ.
 
     While clients write, one reading cannot show whether a replica lacks messages. So there are two readings from
@@ -255,16 +260,16 @@ def compare(
     streams or consumers. If one is missing or was recreated, a client must have done that, so it is not a
     difference.
     """
-    differences: list[Difference] = []
+    differences: list[LedgerDifference] = []
     for recorded in record.streams:
         name = recorded.name
         if name in later.absent:
             if not allows_deletion:
-                differences.append(Difference(Kind.MISSING, name, f"stream {name} is missing"))
+                differences.append(LedgerDifference(DifferenceKind.MISSING, name, f"stream {name} is missing"))
             continue
         leader_copy = _copy_of_stable_leader(name, earlier, later)
         if leader_copy is None:
-            differences.append(Difference(Kind.UNKNOWN, name, f"stream {name} has no leader"))
+            differences.append(LedgerDifference(DifferenceKind.UNKNOWN, name, f"stream {name} has no leader"))
             continue
         is_recreated_by_client = allows_deletion and _is_recreated(recorded, leader_copy)
         if not is_recreated_by_client:
@@ -278,7 +283,7 @@ def compare(
     return differences
 
 
-def _copy_of_stable_leader(stream: str, earlier: Reading, later: Reading) -> StreamCopy | None:
+def _copy_of_stable_leader(stream: str, earlier: LedgerReading, later: LedgerReading) -> StreamCopy | None:
     """Return the later report of a stream's leader; ``None`` unless the same server leads it in both readings."""
     earlier_copy = earlier.leader(stream)
     later_copy = later.leader(stream)
@@ -303,7 +308,7 @@ def _is_behind(copy: ConsumerCopy, other: ConsumerCopy) -> bool:
     return copy.acknowledged.is_before(other.acknowledged) or copy.delivered.is_before(other.delivered)
 
 
-def _describe_contents(copy: Copy) -> str:
+def _describe_contents(copy: ReplicaNumbers) -> str:
     return f"{copy.messages} messages up to sequence {copy.last}"
 
 
@@ -318,7 +323,9 @@ def _may_remove(config: Mapping[str, Any]) -> bool:
     return not config.get("deny_delete") or not config.get("deny_purge")
 
 
-def lost_messages(stream: str, before: Copy, now: Copy, *, is_mirror: bool = False, may_remove: bool = True) -> str:
+def lost_messages(
+    stream: str, before: ReplicaNumbers, now: ReplicaNumbers, *, is_mirror: bool = False, may_remove: bool = True
+) -> str:
     """Return a sentence if a stream has lost messages since ``before``; else an empty string.
 
     It has if its last sequence went back, or its first one did, which is normal only for a mirror. Removed messages
@@ -332,42 +339,46 @@ def lost_messages(stream: str, before: Copy, now: Copy, *, is_mirror: bool = Fal
     return ""
 
 
-def _compare_messages(before: StreamCopy, now: StreamCopy) -> Iterator[Difference]:
+def _compare_messages(before: StreamCopy, now: StreamCopy) -> Iterator[LedgerDifference]:
     """Yield a difference if the leader of a stream has lost messages since ``before``."""
     old = before.on(before.leader)
     new = now.on(now.leader)
     is_mirror = bool(now.config.get("mirror"))
     if text := lost_messages(now.name, old, new, is_mirror=is_mirror, may_remove=_may_remove(before.config)):
-        yield Difference(Kind.MESSAGES, now.name, text, server=now.leader, leader_lacks=True)
+        yield LedgerDifference(DifferenceKind.MESSAGES, now.name, text, server=now.leader, leader_lacks=True)
 
 
-def _compare_configuration(before: StreamCopy, now: StreamCopy, replicas: int) -> Iterator[Difference]:
+def _compare_configuration(before: StreamCopy, now: StreamCopy, replicas: int) -> Iterator[LedgerDifference]:
     """Yield a difference if a stream has other settings than before, or not the planned number of ``replicas``."""
     # ignore the temporary settings that an interrupted scaling had left
-    expected = {**without_mark(before.config), "num_replicas": replicas}
+    expected = {**without_scaling_note(before.config), "num_replicas": replicas}
     if changed := settings_changed(expected, now.config):
-        yield Difference(
-            Kind.CONFIGURATION, now.name, f"the configuration of stream {now.name} differs in {', '.join(changed)}"
+        yield LedgerDifference(
+            DifferenceKind.CONFIGURATION,
+            now.name,
+            f"the configuration of stream {now.name} differs in {', '.join(changed)}",
         )
     elif len(now.members) != replicas:
-        yield Difference(Kind.UNKNOWN, now.name, f"stream {now.name} is on {len(now.members)} of {replicas} servers")
+        yield LedgerDifference(
+            DifferenceKind.UNKNOWN, now.name, f"stream {now.name} is on {len(now.members)} of {replicas} servers"
+        )
 
 
-def _compare_origins(before: StreamCopy, now: StreamCopy) -> Iterator[Difference]:
+def _compare_origins(before: StreamCopy, now: StreamCopy) -> Iterator[LedgerDifference]:
     """Yield a difference for each origin that a stream followed before, and has no recent contact with.
 
     An origin is a stream that it mirrors or sources. ``silent`` has the seconds since contact with each, -1 for never.
     """
-    for key in followed(before.silent):
+    for key in followed_origins(before.silent):
         seconds_since_contact = now.silent.get(key, -1)
         if not 0 <= seconds_since_contact <= timing.SOURCE_CONTACT:
             origin_name = json.loads(key)[0]  # see origin_key
-            yield Difference(Kind.STALLED, now.name, f"stream {now.name} does not follow {origin_name}")
+            yield LedgerDifference(DifferenceKind.STALLED, now.name, f"stream {now.name} does not follow {origin_name}")
 
 
 def _compare_followers(
     recorded: StreamCopy, current: StreamCopy, earlier: Mapping[str, StreamCopy], later: Mapping[str, StreamCopy]
-) -> Iterator[Difference]:
+) -> Iterator[LedgerDifference]:
     """Compare each replica of a stream with the leader, and yield a difference for the side that lacks messages.
 
     ``recorded`` is the stream before the change, and ``current`` the leader's latest report. ``earlier`` and ``later``
@@ -377,7 +388,9 @@ def _compare_followers(
     name = current.name
     for server in current.members:
         if server not in earlier or server not in later:
-            yield Difference(Kind.UNKNOWN, name, f"{server} does not report its replica of stream {name}", server)
+            yield LedgerDifference(
+                DifferenceKind.UNKNOWN, name, f"{server} does not report its replica of stream {name}", server
+            )
             continue
         comparison = _compare_unexpired_messages((server, current.leader), earlier, later)
         follower = comparison.copies[server]
@@ -388,14 +401,14 @@ def _compare_followers(
         )
         is_leader = server == current.leader
         if _follower_lacks_messages(comparison, follower, leader):
-            yield Difference(Kind.MESSAGES, name, text, server=server, leader_lacks=is_leader)
+            yield LedgerDifference(DifferenceKind.MESSAGES, name, text, server=server, leader_lacks=is_leader)
         if _leader_lacks_messages(comparison, follower, leader, recorded):
-            yield Difference(Kind.MESSAGES, name, text, server=current.leader, leader_lacks=True)
+            yield LedgerDifference(DifferenceKind.MESSAGES, name, text, server=current.leader, leader_lacks=True)
 
 
 def _compare_unexpired_messages(
     servers: tuple[str, str], earlier: Mapping[str, StreamCopy], later: Mapping[str, StreamCopy]
-) -> Comparison:
+) -> ReplicaComparison:
     """Return the comparison of a stream's replicas on two servers, from an ``earlier`` and a ``later`` reading.
 
     Each server removes expired messages by its own timer, so only messages that have expired on neither are compared.
@@ -405,27 +418,29 @@ def _compare_unexpired_messages(
     first_unexpired = max(later[server].expired_below for server in servers)
     later_replicas = {server: later[server].on(server, since=first_unexpired) for server in servers}
     earlier_replicas = {server: earlier[server].on(server, since=first_unexpired) for server in servers}
-    return Comparison(later_replicas, earlier_replicas)
+    return ReplicaComparison(later_replicas, earlier_replicas)
 
 
-def _follower_lacks_messages(comparison: Comparison, follower: Copy, leader: Copy) -> bool:
+def _follower_lacks_messages(comparison: ReplicaComparison, follower: ReplicaNumbers, leader: ReplicaNumbers) -> bool:
     """Tell whether a follower is not proven to have all messages of its leader.
 
-    ``comparison.lag(a, b)`` is how far ``a`` is behind ``b``. ``Relation.SAME`` means that ``a`` lacks nothing of
-    ``b``.
+    ``comparison.lag(a, b)`` is how far ``a`` is behind ``b``. ``ReplicaRelation.SAME`` means that ``a`` lacks nothing
+    of ``b``.
     """
     # the follower is ahead and has removed more. Its newer messages may have replaced those, but the leader cannot
     # confirm that before it has them too
     if comparison.lag(leader, follower) and follower.removed > leader.removed:
         return True
-    return comparison.relation(follower, leader) is not Relation.SAME
+    return comparison.relation(follower, leader) is not ReplicaRelation.SAME
 
 
-def _leader_lacks_messages(comparison: Comparison, follower: Copy, leader: Copy, recorded: StreamCopy) -> bool:
+def _leader_lacks_messages(
+    comparison: ReplicaComparison, follower: ReplicaNumbers, leader: ReplicaNumbers, recorded: StreamCopy
+) -> bool:
     """Tell whether a follower may have messages that its leader lacks. ``recorded`` is the stream before the change.
 
-    ``comparison.lag(a, b)`` is how far ``a`` is behind ``b``. ``Relation.SAME`` means that ``a`` lacks nothing of
-    ``b``.
+    ``comparison.lag(a, b)`` is how far ``a`` is behind ``b``. ``ReplicaRelation.SAME`` means that ``a`` lacks nothing
+    of ``b``.
     """
     # a new replica can skip all older messages (SKIPS_OLD_MESSAGES). It then has fewer gaps than the former single
     # copy, but no additional message
@@ -436,10 +451,10 @@ def _leader_lacks_messages(comparison: Comparison, follower: Copy, leader: Copy,
     # a follower that is behind still has messages that the leader has rightly removed
     if comparison.lag(follower, leader):
         return False
-    return comparison.relation(leader, follower) is not Relation.SAME and follower != leader
+    return comparison.relation(leader, follower) is not ReplicaRelation.SAME and follower != leader
 
 
-def _consumer_copies(reading: Reading, stream: str) -> dict[str, dict[str, ConsumerCopy]]:
+def _consumer_copies(reading: LedgerReading, stream: str) -> dict[str, dict[str, ConsumerCopy]]:
     """Return the copies of a stream's consumers, by consumer name and then by server."""
     copies: dict[str, dict[str, ConsumerCopy]] = {}
     for server, stream_copy in reading.copies[stream].items():
@@ -452,8 +467,8 @@ def _consumer_copies(reading: Reading, stream: str) -> dict[str, dict[str, Consu
 
 
 def _compare_consumers(
-    stream: StreamCopy, earlier: Reading, later: Reading, *, allows_deletion: bool
-) -> Iterator[Difference]:
+    stream: StreamCopy, earlier: LedgerReading, later: LedgerReading, *, allows_deletion: bool
+) -> Iterator[LedgerDifference]:
     """Yield a difference for each recorded consumer of a stream that is missing, leaderless, changed or set back.
 
     ``stream`` is the record from before a change; ``earlier`` and ``later`` are two readings after it. With
@@ -469,17 +484,21 @@ def _compare_consumers(
         if not copy_by_server:
             may_be_deleted = allows_deletion or recorded.config.get("inactive_threshold")
             if not may_be_deleted:
-                yield Difference(Kind.MISSING, stream.name, f"{consumer_label} is missing", consumer=recorded.name)
+                yield LedgerDifference(
+                    DifferenceKind.MISSING, stream.name, f"{consumer_label} is missing", consumer=recorded.name
+                )
             continue
         leader_copy = _consumer_leader(copy_by_server)
         if leader_copy is None:
-            yield Difference(Kind.UNKNOWN, stream.name, f"{consumer_label} has no leader", consumer=recorded.name)
+            yield LedgerDifference(
+                DifferenceKind.UNKNOWN, stream.name, f"{consumer_label} has no leader", consumer=recorded.name
+            )
             continue
         if allows_deletion and _is_recreated(recorded, leader_copy):
             continue
         if changed := _changed_consumer_settings(stream, recorded, leader_copy, stream_replicas):
             text = f"the configuration of {consumer_label} differs in {', '.join(changed)}"
-            yield Difference(Kind.CONFIGURATION, stream.name, text, consumer=recorded.name)
+            yield LedgerDifference(DifferenceKind.CONFIGURATION, stream.name, text, consumer=recorded.name)
         # Compare the position on each server with the record, and with the leader's position at the earlier reading.
         # If the leader gave no earlier report, only the record counts.
         leader = leader_copy.leader
@@ -511,11 +530,11 @@ def _changed_consumer_settings(
     ``stream`` and ``recorded`` are from before the change, ``current`` and ``stream_replicas`` from after it. The
     temporary settings that an interrupted scaling had left on the consumer or its stream do not count.
     """
-    expected = unpinned(recorded.config)
+    expected = without_replica_limit(recorded.config)
     if replicas := expected.get("num_replicas", 0):
         # a consumer cannot have more replicas than its stream. With interest or work queue retention, it must have
         # exactly as many
-        retention = without_mark(stream.config).get("retention")
+        retention = without_scaling_note(stream.config).get("retention")
         is_dictated = replicas > stream_replicas or retention != "limits"
         if is_dictated:
             expected = {**expected, "num_replicas": current.config.get("num_replicas")}
@@ -531,7 +550,7 @@ def _compare_position(
     server: str,
     *,
     is_leader: bool,
-) -> Iterator[Difference]:
+) -> Iterator[LedgerDifference]:
     """Yield a difference if a server does not report its ``copy`` of a consumer, or if that copy is behind.
 
     It must have reached the position that was ``recorded`` before the change. It must also have delivered as much as
@@ -540,7 +559,7 @@ def _compare_position(
     consumer_label = _describe_consumer(stream, recorded)
     if copy is None:
         text = f"{server} does not report {consumer_label}"
-        yield Difference(Kind.UNKNOWN, stream.name, text, server=server, consumer=recorded.name)
+        yield LedgerDifference(DifferenceKind.UNKNOWN, stream.name, text, server=server, consumer=recorded.name)
         return
     if _is_behind(copy, recorded):
         expected = recorded
@@ -549,7 +568,9 @@ def _compare_position(
     else:
         return
     text = f"{consumer_label} was at {_describe_progress(expected)}, but is at {_describe_progress(copy)} on {server}"
-    yield Difference(Kind.POSITION, stream.name, text, server=server, consumer=recorded.name, leader_lacks=is_leader)
+    yield LedgerDifference(
+        DifferenceKind.POSITION, stream.name, text, server=server, consumer=recorded.name, leader_lacks=is_leader
+    )
 
 
 def _describe_consumer(stream: StreamCopy, consumer: ConsumerCopy) -> str:
@@ -560,7 +581,7 @@ def _describe_progress(copy: ConsumerCopy) -> str:
     return f"{copy.delivered.stream} delivered and {copy.acknowledged.stream} acknowledged"
 
 
-def original_holder(before: StreamCopy, differences: Iterable[Difference]) -> str:
+def server_with_original(before: StreamCopy, differences: Iterable[LedgerDifference]) -> str:
     """Return the server whose copy of a stream may replace all others; empty if a person has to decide.
 
     That is the server that had the only replica ``before`` the change, if no difference blames it and every comparison
@@ -568,6 +589,6 @@ def original_holder(before: StreamCopy, differences: Iterable[Difference]) -> st
     """
     of_stream = [difference for difference in differences if difference.stream == before.name]
     for difference in of_stream:
-        if difference.server == before.leader or difference.kind is Kind.UNKNOWN:
+        if difference.server == before.leader or difference.kind is DifferenceKind.UNKNOWN:
             return ""
     return before.leader if len(before.members) == 1 else ""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from symphony_doctor.model.cluster import Cluster, Node
-from symphony_doctor.model.evidence import Missing, Reason, Seen, State
+from symphony_doctor.model.evidence import EvidenceState, Missing, Reason, Seen
 from symphony_doctor.model.lookup import items_of
 from symphony_doctor.model.raft import name_of_peer, peer_id
 from symphony_doctor.safety.node_store import meta_store, stream_directories
@@ -64,14 +64,14 @@ def peers_to_start_first(cluster: Cluster, node: Node) -> list[str]:
     Without a leader, an empty node votes for any peer, also for one that lacks the last writes. The result is empty if
     the node has its store, or if the cluster has a quorum.
     """
-    separated = separated_holders(cluster)
+    separated = running_nodes_without_routes(cluster)
     if not has_lost_store(node) or (_has_quorum(cluster) and not separated):
         return []
     absent = [peer for peer in cluster.nodes if peer.is_down or peer.name in separated]
     return [peer.name for peer in absent if items_of(peer.stream_directories)]
 
 
-def separated_holders(cluster: Cluster) -> frozenset[str]:
+def running_nodes_without_routes(cluster: Cluster) -> frozenset[str]:
     """Return the names of the running nodes if none of them has a route, while a stopped node has lost its store.
 
     They serve nothing, and must find each other before the empty node gives its Raft vote to one of them. Otherwise,
@@ -125,7 +125,7 @@ def is_host_unreachable(cluster: Cluster, node: Node) -> bool:
     At least one route to the node must be configured, and the probe of each must have failed to reach the host.
     """
     config = node.nats_config
-    was_disk_reached = not isinstance(config, Missing) or config.state in {State.ABSENT, State.DENIED}
+    was_disk_reached = not isinstance(config, Missing) or config.state in {EvidenceState.ABSENT, EvidenceState.DENIED}
     if not node.is_down or was_disk_reached:
         return False
     unreachable_per_route = _unreachable_per_route(cluster, node)
@@ -143,7 +143,7 @@ def has_moved(cluster: Cluster, node: Node) -> bool:
     if not all(unreachable_per_route):
         return True
     config = node.nats_config
-    return node.directory is not None and isinstance(config, Missing) and config.state is State.UNREACHABLE
+    return node.directory is not None and isinstance(config, Missing) and config.state is EvidenceState.UNREACHABLE
 
 
 def _unreachable_per_route(cluster: Cluster, node: Node) -> list[bool]:

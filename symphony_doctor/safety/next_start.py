@@ -22,7 +22,7 @@ from symphony_doctor.model.effective import (
     option_for,
     written_values,
 )
-from symphony_doctor.model.evidence import Missing, Reason, Seen, State
+from symphony_doctor.model.evidence import EvidenceState, Missing, Reason, Seen
 from symphony_doctor.model.file_times import is_written_since_start
 from symphony_doctor.model.identity import Located
 from symphony_doctor.model.lookup import items_of
@@ -51,7 +51,7 @@ def cannot_start(node: Node) -> bool:
     JetStream without a server name.
     """
     if isinstance(node.nats_config, Missing):
-        is_unusable = node.nats_config.state in {State.ABSENT, State.UNREADABLE}
+        is_unusable = node.nats_config.state in {EvidenceState.ABSENT, EvidenceState.UNREADABLE}
         # a readable symphony.config shows that this is really the directory of a node
         return is_unusable and isinstance(node.symphony_config, Seen)
     config = node.nats_config.value

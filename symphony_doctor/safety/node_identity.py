@@ -76,14 +76,14 @@ def _has_store_of_other_cluster(cluster: Cluster, node: Node) -> bool:
     if not stored_streams or not isinstance(node.store, Seen):
         return False
     # a member that has created all its streams again while it ran alone still belongs to the cluster
-    if stored_streams <= made_alone(cluster, node).keys():
+    if stored_streams <= streams_recreated_alone(cluster, node).keys():
         return False
     others = [other for other in cluster.nodes if other is not node]
     system_accounts = {other.system_account.value for other in others if isinstance(other.system_account, Seen)}
     return system_accounts.isdisjoint(node.store.value.accounts)
 
 
-def made_alone(cluster: Cluster, node: Node) -> dict[StreamKey, str]:
+def streams_recreated_alone(cluster: Cluster, node: Node) -> dict[StreamKey, str]:
     """Return the replicated streams that a member recreated while it ran alone, each with its Raft group's name.
 
     A node runs alone if its nats.config has no routes. A stream that it has recreated then has other messages than

@@ -287,16 +287,16 @@ def _is_stopped_without_store(node: Node) -> bool:
     return is_store_empty(node) and store_change(node) is None
 
 
-def is_store_fixed(node: Node) -> bool:
+def is_store_link_or_mount(node: Node) -> bool:
     """Tell whether the jetstream directory of a node is a symbolic link or a mount point, which must stay in place."""
     return isinstance(node.store, Seen) and (node.store.value.is_link or _is_mount_point(node.store.value))
 
 
-def fixed_paths(node: Node) -> list[str]:
+def link_or_mount_paths(node: Node) -> list[str]:
     """Return those of a node's directories for streams and account JWTs that are known to be links or mount points."""
     if isinstance(node.store, Missing):
         return []
-    paths = [node.store.value.path] if is_store_fixed(node) else []
+    paths = [node.store.value.path] if is_store_link_or_mount(node) else []
     if node.store.value.is_resolver_fixed:
         paths.append(node.account_files.where)
     return paths
@@ -306,7 +306,7 @@ def _is_mount_point(store: Store) -> bool:
     return store.disk is not None and store.disk.mount == (store.real_path or store.path)
 
 
-def aside_base(node: Node, store: str) -> str:
+def backup_base_path(node: Node, store: str) -> str:
     """Return the path beside which a backup is made of data that leaves ``store``, a node's jetstream directory.
 
     That place is on the disk of the store, even if store_dir is a link or a mount point. Only a store that is itself

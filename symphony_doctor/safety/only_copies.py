@@ -21,13 +21,13 @@ from symphony_doctor.model.replica_sync import ReplicaSync
 from symphony_doctor.model.retention import consumer_replicas
 from symphony_doctor.model.stateful_sets import has_never_had_quorum
 from symphony_doctor.safety.node_store import StreamKey, assignments_in, held_streams, meta_logs
-from symphony_doctor.safety.prediction import Loss, PossibleLoss, Prediction
+from symphony_doctor.safety.prediction import PossibleLoss, PredictedLoss, Prediction
 
 _MAX_REPLICAS_WITHOUT_FAILOVER: Final = 2
 """A Raft group of up to this size loses its quorum when one replica stops."""
 
 
-class Content(StrEnum):
+class LostContent(StrEnum):
     """The kind of data that is lost."""
 
     STREAM = "stream"
@@ -43,7 +43,7 @@ class Content(StrEnum):
 class OnlyCopy(Struct, frozen=True, order=True):
     """A stream, or the position of its ``consumer``, that no other node has. ``account`` is a public key."""
 
-    content: Content
+    content: LostContent
     account: str
     stream: str
     consumer: str = ""
@@ -59,10 +59,10 @@ class OnlyCopy(Struct, frozen=True, order=True):
     def words(self) -> str:
         """Describe the lost data, as the object of a sentence."""
         description = {
-            Content.STREAM: f"the messages of stream {self.name}",
-            Content.MEMORY_STREAM: f"the messages of memory stream {self.name}",
-            Content.MIRROR: f"the messages of mirror {self.name} that its origin no longer has",
-            Content.CONSUMER: f"the position of consumer {self.name}",
+            LostContent.STREAM: f"the messages of stream {self.name}",
+            LostContent.MEMORY_STREAM: f"the messages of memory stream {self.name}",
+            LostContent.MIRROR: f"the messages of mirror {self.name} that its origin no longer has",
+            LostContent.CONSUMER: f"the position of consumer {self.name}",
         }[self.content]
         return f"{description} (unless a running replica keeps them)" if self.may_survive else description
 
@@ -83,7 +83,7 @@ def lost_with(cluster: Cluster, operation: Operation, names: Iterable[str]) -> t
     Certain losses come first, then possible ones. Only an empty result means that nothing is lost. For faults that make
     a start delete data, see ``Prediction.forecast``.
     """
-    return Holdings(cluster).lost_with(operation, names)
+    return DataPlacement(cluster).lost_with(operation, names)
 
 
 def _has_empty_memory(node: Node) -> bool:
@@ -109,7 +109,7 @@ def _can_be_outvoted(state_by_server: Mapping[str, StreamState]) -> bool:
     return has_absent_replica and has_empty_replica and are_messages_on_minority
 
 
-class Holdings:
+class DataPlacement:
     """The placement of a cluster's streams and consumers, cached for repeated queries."""
 
     def __init__(self, cluster: Cluster, prediction: Prediction | None = None) -> None:
@@ -166,7 +166,7 @@ class Holdings:
         """Yield the streams in memory whose messages would be outvoted by empty replicas if a peer were removed."""
         for key, state_by_server in self._reported_memory_streams().items():
             if _can_be_outvoted(state_by_server):
-                yield OnlyCopy(Content.MEMORY_STREAM, key.account, key.name)
+                yield OnlyCopy(LostContent.MEMORY_STREAM, key.account, key.name)
 
     def _reported_memory_streams(self) -> dict[StreamKey, dict[str, StreamState]]:
         """Return the state of each stream in memory by the server that reports it, except views of system buckets."""
@@ -295,9 +295,9 @@ class Holdings:
     def _predicted_stream_losses(self, operation: Operation, names: tuple[str, ...]) -> Iterator[OnlyCopy]:
         """Yield the streams whose loss is certain according to the prediction for an operation on these nodes."""
         for risk in self._prediction.forecast(operation, names).risks:
-            if isinstance(risk, Loss):
+            if isinstance(risk, PredictedLoss):
                 for key in risk.streams:
-                    yield OnlyCopy(Content.STREAM, key.account, key.name)
+                    yield OnlyCopy(LostContent.STREAM, key.account, key.name)
 
     def _streams_mostly_on(self, lost_peers: frozenset[str]) -> Iterator[OnlyCopy]:
         """Yield the streams that keep only a minority of their replicas, while the meta group keeps its quorum.
@@ -340,14 +340,14 @@ class Holdings:
         if is_empty and self._cluster.size > 1:
             return
         if stream.config.mirror is None:
-            content = Content.STREAM if stream.config.is_file else Content.MEMORY_STREAM
+            content = LostContent.STREAM if stream.config.is_file else LostContent.MEMORY_STREAM
             yield OnlyCopy(content, stream.account, stream.name)
             return
         refill = self.origins.refill(stream)
         if refill is Refill.UNKNOWN:
             yield unknown_origin(stream, node)
         elif refill is Refill.PARTIAL or self._loses_origin(stream, lost_peers):
-            yield OnlyCopy(Content.MIRROR, stream.account, stream.name)
+            yield OnlyCopy(LostContent.MIRROR, stream.account, stream.name)
 
     def _loses_origin(self, mirror: Stream, lost_peers: frozenset[str]) -> bool:
         """Tell whether the origin of a mirror is lost too, because only the memory of these peers has it.
@@ -377,7 +377,7 @@ class Holdings:
         for other in remaining:
             held_elsewhere.update(held_streams(other))
         for key in held_streams(node) - held_elsewhere:
-            yield OnlyCopy(Content.STREAM, key.account, key.name)
+            yield OnlyCopy(LostContent.STREAM, key.account, key.name)
 
     def _possible_loss_of_unknown_data(self, name: str) -> Iterator[PossibleLoss]:
         """Yield a possible loss if the streams and consumers of the named node are not all known.
@@ -516,14 +516,14 @@ def _lost_assignment(assignment: Assignment) -> Iterator[OnlyCopy]:
     A user's mirror of a system bucket is not a loss, because Symphony creates it again.
     """
     if not assignment.is_mirror:
-        content = Content.STREAM if assignment.storage == "file" else Content.MEMORY_STREAM
+        content = LostContent.STREAM if assignment.storage == "file" else LostContent.MEMORY_STREAM
         yield OnlyCopy(content, assignment.account, assignment.stream)
     elif not is_system_view(assignment.stream, assignment.storage):
-        yield OnlyCopy(Content.MIRROR, assignment.account, assignment.stream)
+        yield OnlyCopy(LostContent.MIRROR, assignment.account, assignment.stream)
 
 
 def _lost_position(consumer: PlacedConsumer) -> OnlyCopy:
-    return OnlyCopy(Content.CONSUMER, consumer.stream.account, consumer.stream.name, consumer.name)
+    return OnlyCopy(LostContent.CONSUMER, consumer.stream.account, consumer.stream.name, consumer.name)
 
 
 def _are_streams_known(node: Node) -> bool:

@@ -8,23 +8,23 @@ from typing import Final
 
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Operation
-from symphony_doctor.model.copies import Copies
+from symphony_doctor.model.copies import ClusterReplicas
 from symphony_doctor.model.evidence import Missing, Reason, Seen
-from symphony_doctor.safety.gate import Consent, Gate, Ground, Objection
-from symphony_doctor.safety.stopping import Stopping
+from symphony_doctor.safety.gate import AcceptedRisks, Gate, GateRefusal, RefusalKind
+from symphony_doctor.safety.stopping import StopEffects
 
 _CATCH_UP_SECONDS: Final = 60.0
 """Seconds for which a stop waits for replicas on the other nodes that are behind."""
 
 _LEADER_CHANGES: Final = frozenset({Reason.STREAM_LEADER_CHANGED, Reason.META_LEADER_CHANGED})
-_TRANSIENT_GROUNDS: Final = frozenset({Ground.REPLICAS, Ground.UNKNOWN})
+_TRANSIENT_GROUNDS: Final = frozenset({RefusalKind.REPLICAS, RefusalKind.UNKNOWN})
 
 
 def seconds_to_wait(
     gate: Gate,
     names: Sequence[str],
     operation: Operation,
-    accepted_risks: Consent,
+    accepted_risks: AcceptedRisks,
     reporting: Collection[str],
     elections: float,
 ) -> float:
@@ -47,7 +47,7 @@ def seconds_to_wait(
         return math.inf  # replicas were behind in the only sample, as they always are on a busy stream
     if is_stop and any(stream.behind for stream in effects.unavailable):
         return _CATCH_UP_SECONDS  # a stream would be unavailable, and has replicas that can still catch up
-    if _has_missed_response(cluster, reporting) or _is_electing(cluster, gate.objections(names, operation), effects):
+    if _has_missed_response(cluster, reporting) or _is_electing(cluster, gate.gate_refusals(names, operation), effects):
         return elections
     return 0.0
 
@@ -57,15 +57,17 @@ def _has_unconfirmed_differences(cluster: Cluster) -> bool:
 
     If they do differ, a restart can give the lead to a replica that lacks messages.
     """
-    return isinstance(cluster.earlier, Missing) and bool(Copies(cluster).doubtful)
+    return isinstance(cluster.earlier, Missing) and bool(ClusterReplicas(cluster).doubtful)
 
 
-def _is_finally_permitted(gate: Gate, names: Sequence[str], operation: Operation, accepted_risks: Consent) -> bool:
+def _is_finally_permitted(
+    gate: Gate, names: Sequence[str], operation: Operation, accepted_risks: AcceptedRisks
+) -> bool:
     """Tell whether the gate permits an operation, and the operator has not accepted unknown risks.
 
     A permission that includes unknown risks is not final, because the next sample can turn them into known ones.
     """
-    return not accepted_risks.unknown and not gate.without_consent(names, operation, accepted_risks)
+    return not accepted_risks.unknown and not gate.unaccepted_refusals(names, operation, accepted_risks)
 
 
 def _has_missed_response(cluster: Cluster, reporting: Collection[str]) -> bool:
@@ -73,7 +75,7 @@ def _has_missed_response(cluster: Cluster, reporting: Collection[str]) -> bool:
     return any(node.is_up and node.name in reporting and isinstance(node.jetstream, Missing) for node in cluster.nodes)
 
 
-def _is_electing(cluster: Cluster, refusals: Iterable[Objection], effects: Stopping) -> bool:
+def _is_electing(cluster: Cluster, refusals: Iterable[GateRefusal], effects: StopEffects) -> bool:
     """Tell whether a leader election may be in progress, so that the gate's refusals of a stop may soon end.
 
     That holds if a leader changed while the servers were queried. It also holds if all nodes respond, a refusal

@@ -21,10 +21,10 @@ from symphony_doctor.safety.scaling import (
     api_state,
     can_skip_messages,
     is_staged,
-    needs_pins,
     needs_second_update,
+    scales_consumers_separately,
     stages,
-    stream_obstacle,
+    stream_scaling_refusal,
 )
 
 _UNKNOWN_VERSION: Final = ""
@@ -37,7 +37,7 @@ class PlainScaling:
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
 
-    def obstacle(self, step: ScaleStream) -> str:
+    def refusal(self, step: ScaleStream) -> str:
         """Return why a stream cannot get more replicas safely, even with the doctor's precautions.
 
         Empty if no reason is known, or if the step does not raise the count above the present one, ``step.had``.
@@ -46,7 +46,7 @@ class PlainScaling:
         if stream is None or step.replicas <= step.had:
             return ""
         known_versions = [version for version in self._versions if version != _UNKNOWN_VERSION]
-        return stream_obstacle(stream, known_versions)
+        return stream_scaling_refusal(stream, known_versions)
 
     def hazard(self, step: ScaleStream) -> str:
         """Return what can go wrong if a person scales a stream with one STREAM.UPDATE; empty if that is safe.
@@ -63,7 +63,7 @@ class PlainScaling:
             return self._hazard_of_scaling_down(stream, step)
         if stream.state is None or not step.is_room_proven:
             return "nothing checks that the replicas fit"
-        if refusal := self.obstacle(step):
+        if refusal := self.refusal(step):
             return refusal
         if hazard := _hazard_of_kind(stream):
             return hazard
@@ -113,7 +113,7 @@ class PlainScaling:
         on_version = f"on NATS {version}" if version else "on old versions of NATS"
         if stages(api_config(stream.config), api_state(state), version, step.had, step.replicas):
             return f"an empty replica can become the leader {on_version}"
-        if needs_pins(version) and step.had == 1 and state.consumers:
+        if scales_consumers_separately(version) and step.had == 1 and state.consumers:
             return f"a consumer can lose its position {on_version}"
         if needs_second_update(version, step.had, step.replicas):
             return f"a new replica can leave servers unhealthy when it leads {on_version}"

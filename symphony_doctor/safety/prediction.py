@@ -80,7 +80,7 @@ class Danger(StrEnum):
     """the operator JWT in nats.config lacks a key with which the running server accepts accounts"""
 
 
-class Loss(Struct, frozen=True):
+class PredictedLoss(Struct, frozen=True):
     """Streams that a step on ``node`` destroys or makes unreachable, and why."""
 
     node: str
@@ -101,11 +101,11 @@ class Forecast(Struct, frozen=True):
     Use ``risks``, which includes both. Empty ``losses`` prove nothing unless ``unknown`` is empty too.
     """
 
-    losses: tuple[Loss, ...] = ()
+    losses: tuple[PredictedLoss, ...] = ()
     unknown: tuple[tuple[str, Missing], ...] = ()
 
     @property
-    def risks(self) -> tuple[Loss | PossibleLoss, ...]:
+    def risks(self) -> tuple[PredictedLoss | PossibleLoss, ...]:
         """Return the known losses, then those that cannot be excluded."""
         possible_losses = [PossibleLoss(node, missing) for node, missing in self.unknown]
         return (*self.losses, *possible_losses)
@@ -148,12 +148,12 @@ class Prediction(WholeCopies):
             unknown.extend(self._unknown_majority(names))
         return Forecast(tuple(losses), tuple(unknown))
 
-    def _dangers_of_own_starts(self, names: tuple[str, ...]) -> tuple[list[Loss], list[tuple[str, Missing]]]:
+    def _dangers_of_own_starts(self, names: tuple[str, ...]) -> tuple[list[PredictedLoss], list[tuple[str, Missing]]]:
         """Return what the named nodes lose at their next start because of their own files and settings.
 
         The second list has each node that may lose more, with the evidence that is missing to rule that out.
         """
-        losses: list[Loss] = []
+        losses: list[PredictedLoss] = []
         unknown: list[tuple[str, Missing]] = []
         for name in names:
             losses.extend(self._start_losses(name))
@@ -161,15 +161,15 @@ class Prediction(WholeCopies):
             if isinstance(second_copies, Missing):
                 unknown.append((name, second_copies))
             elif second_copies:
-                losses.append(Loss(name, Danger.SECOND_COPY, second_copies))
+                losses.append(PredictedLoss(name, Danger.SECOND_COPY, second_copies))
         return losses, unknown
 
-    def _empty_majority_losses(self, starting: Iterable[str]) -> Iterator[Loss]:
+    def _empty_majority_losses(self, starting: Iterable[str]) -> Iterator[PredictedLoss]:
         """Yield the loss of all streams for each starting node that belongs to a majority with empty stores."""
         for name in starting:
             if name in self.empty_majority:
                 streams = held_by(self._cluster, *self.holders)
-                yield Loss(name, Danger.EMPTY_MAJORITY, tuple(sorted(streams)))
+                yield PredictedLoss(name, Danger.EMPTY_MAJORITY, tuple(sorted(streams)))
 
     def _removal_forecast(self, names: tuple[str, ...]) -> Forecast:
         """Return for each named node the streams that lose their last complete copy if all these nodes are removed.
@@ -181,7 +181,7 @@ class Prediction(WholeCopies):
         for name in names:
             streams_on_node = tuple(key for key in lost_streams if self.peer(name) in self.copies[key])
             if streams_on_node:
-                losses.append(Loss(name, Danger.LAST_COPY, streams_on_node))
+                losses.append(PredictedLoss(name, Danger.LAST_COPY, streams_on_node))
         unknown = []
         if not self.is_complete:
             for name in names:
@@ -190,7 +190,7 @@ class Prediction(WholeCopies):
                     unknown.append((name, missing))
         return Forecast(tuple(losses), tuple(unknown))
 
-    def obstacle(self, *, needs_quorum: bool, repairs_identity: bool = False) -> str:
+    def refusal(self, *, needs_quorum: bool, repairs_identity: bool = False) -> str:
         """Return the reason why a change would now fail or reach only some nodes; an empty string if none.
 
         Differing operators, system accounts or preloads block any change but one that ``repairs_identity``. Set
@@ -202,6 +202,8 @@ class Prediction(WholeCopies):
         if not repairs_identity and self._differing_identity:
             return f"{self._differing_identity} differ between the nodes. Repair the identity first"
         return self._why_quorum_is_unsafe() if needs_quorum else ""
+
+    obstacle = refusal  # its name up to version 19 of the API
 
     def _why_quorum_is_unsafe(self) -> str:
         """Return a reason if the quorum is lost, or if nodes are missing and one more failure would lose it."""
@@ -251,7 +253,7 @@ class Prediction(WholeCopies):
         node = self._cluster.node(name)
         return () if node is None else deleted_at_next_start(self._cluster, node, self.assignments)
 
-    def _start_losses(self, name: str) -> Iterator[Loss]:
+    def _start_losses(self, name: str) -> Iterator[PredictedLoss]:
         """Yield a loss for each danger of the next start of the named node, except second copies. See ``Danger``.
 
         A loss that concerns the whole node lists no streams. If the whole store is gone, the streams whose files are
@@ -261,37 +263,37 @@ class Prediction(WholeCopies):
         if node is not None:
             yield from self._losses_from_files(node)
         if name in self.unassigned:
-            yield Loss(name, Danger.UNASSIGNED, self.unassigned[name])
+            yield PredictedLoss(name, Danger.UNASSIGNED, self.unassigned[name])
         if name in self.store_changes:
-            yield Loss(name, Danger.STORE_CHANGE, ())
+            yield PredictedLoss(name, Danger.STORE_CHANGE, ())
         if self.renamed.get(name):
-            yield Loss(name, Danger.RENAME, self.renamed[name])
+            yield PredictedLoss(name, Danger.RENAME, self.renamed[name])
         # The node has lost a disk that had the only copies of some streams. If the empty nodes are a majority, all
         # streams are in danger, which is reported separately.
         if name in self.emptied and name not in self.empty_majority:
-            yield Loss(name, Danger.LAST_COPY, self.emptied[name])
+            yield PredictedLoss(name, Danger.LAST_COPY, self.emptied[name])
         if self._is_store_gone(name, node):
-            yield Loss(name, Danger.STORE_GONE, ())
+            yield PredictedLoss(name, Danger.STORE_GONE, ())
         elif name in self.files_gone:
-            yield Loss(name, Danger.FILES_GONE, self.files_gone[name])
+            yield PredictedLoss(name, Danger.FILES_GONE, self.files_gone[name])
         if contested := self._contested_streams(name):
-            yield Loss(name, Danger.OTHER_HISTORY, contested)
+            yield PredictedLoss(name, Danger.OTHER_HISTORY, contested)
         if name in self.separated:
-            yield Loss(name, Danger.SEPARATION, ())
+            yield PredictedLoss(name, Danger.SEPARATION, ())
 
     def _is_store_gone(self, name: str, node: Node | None) -> bool:
         """Tell whether the store of a running node has vanished, or an interrupted repair of that left it stopped."""
         has_vanished = node is not None and has_vanished_store(node)
         return has_vanished or name in stopped_beside_vanished(self._cluster)
 
-    def _losses_from_files(self, node: Node) -> Iterator[Loss]:
+    def _losses_from_files(self, node: Node) -> Iterator[PredictedLoss]:
         """Yield a loss if a node would start with half a store, or would refuse the owners of its streams."""
         if awaits_copy(node):
-            yield Loss(node.name, Danger.UNFINISHED_COPY, ())
+            yield PredictedLoss(node.name, Danger.UNFINISHED_COPY, ())
         if node.name in self.identity.foreign_files:
-            yield Loss(node.name, Danger.OTHER_IDENTITY, ())
+            yield PredictedLoss(node.name, Danger.OTHER_IDENTITY, ())
         elif streams := self.identity.locked_out(node):
-            yield Loss(node.name, Danger.LOCKOUT, streams)
+            yield PredictedLoss(node.name, Danger.LOCKOUT, streams)
 
     def _contested_streams(self, name: str) -> tuple[StreamKey, ...]:
         """Return the streams with diverged replicas that a node leads, or of which it has the only replica to keep.

@@ -16,7 +16,7 @@ For servers that do not run yet, make the room of plain values::
 
 Changes are judged in order. One that fits reduces the room for later ones, and a refused one does not. So put the
 important streams first. A refusal has a ``Need`` for each shortage, with a limit that is enough for all changes of the
-list. An unknown value also refuses a change that depends on it: see ``Verdict.is_unknown``.
+list. An unknown value also refuses a change that depends on it: see ``PreflightVerdict.is_unknown``.
 
 The counting is that of nats-server (``selectPeerGroup``, ``checkBytesLimits``, ``wouldExceedLimits``):
 
@@ -42,7 +42,7 @@ from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.identity import Tier
 from symphony_doctor.model.jetstream import Stream
 from symphony_doctor.model.server_versions import MULTIPLIES_ALL_RESERVATIONS
-from symphony_doctor.model.sizes import UNITS, size_words
+from symphony_doctor.model.sizes import UNITS, format_size
 from symphony_doctor.safety.room import UNLIMITED, AccountRoom, NodeRoom, Room, Space, StreamUse
 
 HEADROOM_PERCENT: Final = 10
@@ -59,7 +59,7 @@ _ASSUMED_SIZES_IN_BYTES: Final = (100 * 2**30, 10 * 2**30, 2**30, 100 * 2**20)
 NO_PLACEMENT_TAG: Final = "!jetstream"
 
 
-class Change(Struct, frozen=True):
+class ReplicaChange(Struct, frozen=True):
     """A stream and its wanted replica count. A stream that is not in the room is new, and has no ``nodes``."""
 
     stream: StreamUse
@@ -96,10 +96,10 @@ class Need(Struct, frozen=True):
     needed: int | None = None
 
 
-class Verdict(Struct, frozen=True):
+class PreflightVerdict(Struct, frozen=True):
     """The result of the preflight for one change."""
 
-    change: Change
+    change: ReplicaChange
     needs: tuple[Need, ...]
 
     @property
@@ -118,7 +118,7 @@ class Verdict(Struct, frozen=True):
         return ". ".join(need.sentence for need in self.needs)
 
 
-def preflight(room: Room, changes: Iterable[Change]) -> tuple[Verdict, ...]:
+def preflight(room: Room, changes: Iterable[ReplicaChange]) -> tuple[PreflightVerdict, ...]:
     """Judge in order whether each change of a replica count fits the limits of the nodes and accounts in ``room``.
 
     A change that fits leaves less room for later ones. A stream may be changed only once.
@@ -128,7 +128,7 @@ def preflight(room: Room, changes: Iterable[Change]) -> tuple[Verdict, ...]:
     return tuple(map(judge.verdict, wanted))
 
 
-def preflight_scaling(cluster: Cluster, wanted: Iterable[tuple[Stream, int]]) -> tuple[Verdict, ...]:
+def preflight_scaling(cluster: Cluster, wanted: Iterable[tuple[Stream, int]]) -> tuple[PreflightVerdict, ...]:
     """Judge in order whether the cluster has room for each pair of a stream and its wanted replica count."""
     scalings = tuple(wanted)
     if not scalings:
@@ -137,11 +137,12 @@ def preflight_scaling(cluster: Cluster, wanted: Iterable[tuple[Stream, int]]) ->
     return preflight(room, _as_changes(room, scalings))
 
 
-def preflight_unmeasured(cluster: Cluster, wanted: Iterable[tuple[Stream, int]]) -> tuple[Verdict, ...]:
+def preflight_unmeasured(cluster: Cluster, wanted: Iterable[tuple[Stream, int]]) -> tuple[PreflightVerdict, ...]:
     """Judge pairs of a stream and its wanted replica count, with an assumed size for all streams of unknown size.
 
     Return the verdicts for the largest of a few round sizes at which all changes fit. That size is in
-    ``Verdict.change.stream``. Return none if the wanted streams all have known sizes, or if even the smallest fails.
+    ``PreflightVerdict.change.stream``. Return none if the wanted streams all have known sizes, or if even the smallest
+    fails.
     """
     scalings = tuple(wanted)
     if all(stream.state is not None for stream, _ in scalings):
@@ -177,15 +178,15 @@ def source_needs(room: Room, stream: StreamUse) -> list[Need]:
         needed = _rounded_up(with_headroom(space.used))
         sentence = (
             f"{node.name} is full, and cannot fill new replicas. "
-            f"It needs {setting} of {_describe_size(needed)}; it has {size_words(space.limit)}"
+            f"It needs {setting} of {_describe_size(needed)}; it has {format_size(space.limit)}"
         )
         needs.append(Need(Shortage.NODE_STORAGE, node.name, sentence, needed))
     return needs
 
 
-def _as_changes(room: Room, scalings: Iterable[tuple[Stream, int]]) -> list[Change]:
+def _as_changes(room: Room, scalings: Iterable[tuple[Stream, int]]) -> list[ReplicaChange]:
     """Return a change for each pair of a stream and its wanted replica count, with the stream's usage in ``room``."""
-    return [Change(room.streams[stream.account, stream.name], replicas) for stream, replicas in scalings]
+    return [ReplicaChange(room.streams[stream.account, stream.name], replicas) for stream, replicas in scalings]
 
 
 class _Measure(StrEnum):
@@ -214,7 +215,7 @@ class _UsageKey(Struct, frozen=True, gc=False):
 class _Preflight:
     """The usage counters of a preflight: before any change, after the accepted ones, and after all requested ones."""
 
-    def __init__(self, room: Room, changes: tuple[Change, ...]) -> None:
+    def __init__(self, room: Room, changes: tuple[ReplicaChange, ...]) -> None:
         """Prepare to judge ``changes`` one by one, with counters for the usage of nodes and accounts."""
         self._room = room
         self._has_old_server = any(node.version in MULTIPLIES_ALL_RESERVATIONS for node in room.nodes if node.version)
@@ -241,7 +242,7 @@ class _Preflight:
                 usage.update(self._account_use(stream, stream.replicas))
         return usage
 
-    def verdict(self, change: Change) -> Verdict:
+    def verdict(self, change: ReplicaChange) -> PreflightVerdict:
         """Judge the next change. If it has no ``needs``, add its usage, so that later changes have less room."""
         nodes, placement_needs = self._possible_nodes_and_needs(change)
         growth = self._growth(change, nodes)
@@ -250,7 +251,7 @@ class _Preflight:
             needs += self._replica_needs(change.stream, node)
         if not needs:
             self._accepted.update(growth)
-        return Verdict(change, tuple(dict.fromkeys(needs)))
+        return PreflightVerdict(change, tuple(dict.fromkeys(needs)))
 
     def _account_use(self, stream: StreamUse, replicas: int) -> dict[_UsageKey, int]:
         """Return the usage that a stream with this replica count charges to its account; none if no tier applies.
@@ -273,7 +274,7 @@ class _Preflight:
             _UsageKey(_Measure.STREAMS, stream.account, tier.replicas): 1,
         }
 
-    def _growth(self, change: Change, nodes: Iterable[NodeRoom]) -> Counter[_UsageKey]:
+    def _growth(self, change: ReplicaChange, nodes: Iterable[NodeRoom]) -> Counter[_UsageKey]:
         """Return how much a change adds to each usage counter, if all of ``nodes`` get a new replica."""
         stream = change.stream
         growth = Counter(self._account_use(stream, change.replicas))
@@ -320,7 +321,7 @@ class _Preflight:
             limit = max(limit, stored + newly_reserved)
         return _rounded_up(limit)
 
-    def _account_needs(self, change: Change, growth: Counter[_UsageKey]) -> Iterator[Need]:
+    def _account_needs(self, change: ReplicaChange, growth: Counter[_UsageKey]) -> Iterator[Need]:
         """Yield a need for each limit of the stream's account that a change exceeds, or that cannot be judged.
 
         A need describes a shortage, with the limit that would end it. ``growth`` is the usage that the change adds.
@@ -359,7 +360,7 @@ class _Preflight:
         return Need(Shortage.ACCOUNT_STREAMS, account.key, sentence, needed)
 
     def _account_storage_need(
-        self, change: Change, account: AccountRoom, tier: Tier, growth: Counter[_UsageKey]
+        self, change: ReplicaChange, account: AccountRoom, tier: Tier, growth: Counter[_UsageKey]
     ) -> Need | None:
         """Return a need if the ``growth`` from a change exceeds the storage limit of an account's tier.
 
@@ -378,10 +379,12 @@ class _Preflight:
         needed = max(self._sufficient_limit(account.key, tier.replicas, is_file=is_file), _rounded_up(reserved))
         medium = "disk" if is_file else "memory"
         requirement = f"a {medium} storage limit of {_describe_size(needed)}"
-        sentence = f"{_describe_tier(account, tier)} needs {requirement}; it has {size_words(limit)}"
+        sentence = f"{_describe_tier(account, tier)} needs {requirement}; it has {format_size(limit)}"
         return Need(Shortage.ACCOUNT_STORAGE, account.key, sentence, needed)
 
-    def _reserved_after(self, change: Change, account: AccountRoom, tier: Tier, growth: Counter[_UsageKey]) -> int:
+    def _reserved_after(
+        self, change: ReplicaChange, account: AccountRoom, tier: Tier, growth: Counter[_UsageKey]
+    ) -> int:
         """Return the bytes that the servers count as reserved in an account's tier after the ``growth`` from a change.
 
         In an account without tiers, older servers can count more: they add up ``max_bytes`` of all its streams, and
@@ -413,7 +416,7 @@ class _Preflight:
         changes_stream_count = growth[_UsageKey(_Measure.STREAMS, account.key, tier.replicas)] != 0
         return tier.max_streams > 0 and changes_stream_count and not account.is_complete
 
-    def _candidate_nodes(self, change: Change) -> list[NodeRoom]:
+    def _candidate_nodes(self, change: ReplicaChange) -> list[NodeRoom]:
         """Return the nodes that could get a new replica if they had room; none if the change adds no replica."""
         stream = change.stream
         if change.replicas <= len(stream.nodes):
@@ -422,7 +425,7 @@ class _Preflight:
             node for node in self._room.nodes if node.name not in stream.nodes and not _placement_mismatch(stream, node)
         ]
 
-    def _possible_nodes_and_needs(self, change: Change) -> tuple[list[NodeRoom], list[Need]]:
+    def _possible_nodes_and_needs(self, change: ReplicaChange) -> tuple[list[NodeRoom], list[Need]]:
         """Return every node that the server may choose for a new replica, and the needs that prevent the placement."""
         stream = change.stream
         replica_nodes = [node for node in self._room.nodes if node.name in stream.nodes]
@@ -434,7 +437,7 @@ class _Preflight:
         eligible, placement_needs = self._place_new_replicas(change, new_replicas, replica_nodes)
         return eligible, needs + placement_needs
 
-    def _first_raft_group_needs(self, change: Change, replica_nodes: list[NodeRoom]) -> list[Need]:
+    def _first_raft_group_needs(self, change: ReplicaChange, replica_nodes: list[NodeRoom]) -> list[Need]:
         """Return the needs of the node that has the only replica of a stream; none for a replicated stream.
 
         A stream with one replica has no Raft group yet. So when it is scaled up, its own node needs room for one too.
@@ -445,7 +448,7 @@ class _Preflight:
         return [need for need in asset_needs if need is not None]
 
     def _place_new_replicas(
-        self, change: Change, new_replicas: int, replica_nodes: list[NodeRoom]
+        self, change: ReplicaChange, new_replicas: int, replica_nodes: list[NodeRoom]
     ) -> tuple[list[NodeRoom], list[Need]]:
         """Return the nodes that are eligible for the new replicas of a stream, and the needs if they are too few.
 
@@ -463,7 +466,7 @@ class _Preflight:
         return self._apply_unique_tags(change, replica_nodes, eligible)
 
     def _apply_unique_tags(
-        self, change: Change, replica_nodes: list[NodeRoom], eligible: list[NodeRoom]
+        self, change: ReplicaChange, replica_nodes: list[NodeRoom], eligible: list[NodeRoom]
     ) -> tuple[list[NodeRoom], list[Need]]:
         """Narrow the ``eligible`` nodes by each server's ``jetstream.unique_tag``. Return the rest, and any needs."""
         needs = []
@@ -473,7 +476,7 @@ class _Preflight:
                 needs.append(need)
         return eligible, needs
 
-    def _placement_need(self, change: Change, node: NodeRoom) -> Need | None:
+    def _placement_need(self, change: ReplicaChange, node: NodeRoom) -> Need | None:
         """Return the first reason why the server would not choose a node for a new replica."""
         if need := _placement_mismatch(change.stream, node):
             return need
@@ -498,10 +501,10 @@ class _Preflight:
         """Return the need to raise the storage ``limit`` of a node, for all changes and to at least ``min_bytes``."""
         needed = max(self._sufficient_limit(node.name, tier=None, is_file=stream.is_file), _rounded_up(min_bytes))
         setting = "jetstream.max_file" if stream.is_file else "jetstream.max_mem"
-        sentence = f"{node.name} needs {setting} of {_describe_size(needed)}; it has {size_words(limit)}"
+        sentence = f"{node.name} needs {setting} of {_describe_size(needed)}; it has {format_size(limit)}"
         return Need(Shortage.NODE_STORAGE, node.name, sentence, needed)
 
-    def _asset_need(self, change: Change, node: NodeRoom) -> Need | None:
+    def _asset_need(self, change: ReplicaChange, node: NodeRoom) -> Need | None:
         """Return a need if a change would give a node more Raft groups than its ``max_ha_assets``, if that is set.
 
         Changes that were accepted earlier count too. The need names a limit that is enough for all requested ones.
@@ -567,7 +570,7 @@ class _Preflight:
             return
         requested_bytes = self._requested[key] - self._before[key]
         needed = _rounded_up(with_headroom(max(added_bytes, requested_bytes)))
-        sentence = f"{node.name} needs {size_words(needed)} of free disk space; it has {size_words(node.free_disk)}"
+        sentence = f"{node.name} needs {format_size(needed)} of free disk space; it has {format_size(node.free_disk)}"
         yield Need(Shortage.DISK, node.name, sentence, needed)
 
 
@@ -596,7 +599,7 @@ def _per_stream_needs(stream: StreamUse, tier: Tier, label: str) -> Iterator[Nee
         yield Need(Shortage.MAX_BYTES, stream.account, f"{label} requires max_bytes, and the stream has none")
     if 0 < size_limit < stream.max_bytes:
         needed = _describe_size(stream.max_bytes)
-        sentence = f"{label} needs a limit of {needed} for one stream; it has {size_words(size_limit)}"
+        sentence = f"{label} needs a limit of {needed} for one stream; it has {format_size(size_limit)}"
         yield Need(Shortage.MAX_BYTES, stream.account, sentence, stream.max_bytes)
     if 0 < tier.max_consumers < stream.consumers:
         sentence = f"{label} needs a limit of {stream.consumers} consumers; it has {tier.max_consumers}"
@@ -638,7 +641,7 @@ def _lacking_tag_need(stream: StreamUse, node_name: str, server_tags: tuple[str,
 
 
 def _with_unique_tags(
-    change: Change, prefix: str, replica_nodes: list[NodeRoom], nodes: list[NodeRoom]
+    change: ReplicaChange, prefix: str, replica_nodes: list[NodeRoom], nodes: list[NodeRoom]
 ) -> tuple[list[NodeRoom], Need | None]:
     """Filter the ``nodes`` for new replicas by ``jetstream.unique_tag``. Also return a need if too few remain.
 
@@ -680,7 +683,7 @@ def _tag_with_prefix(node: NodeRoom, prefix: str) -> str:
     return ""
 
 
-def _added_raft_groups(change: Change) -> int:
+def _added_raft_groups(change: ReplicaChange) -> int:
     """Return how many Raft groups a replica adds to its node: the stream's, and one for each consumer.
 
     This assumes that all consumers are replicated too. A stream with one replica has no Raft group.
@@ -720,4 +723,4 @@ def _divide_rounding_up(dividend: int, divisor: int) -> int:
 
 def _describe_size(size: int) -> str:
     """Return a size with its bytes: tools do not agree on what a MB is."""
-    return f"{size_words(size)} ({size:,} bytes)"
+    return f"{format_size(size)} ({size:,} bytes)"

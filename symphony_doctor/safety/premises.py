@@ -33,7 +33,7 @@ from symphony_doctor.model.steps import (
 from symphony_doctor.safety.data_identity import DataIdentity, identity_in
 from symphony_doctor.safety.file_damage import NATS
 from symphony_doctor.safety.node_store import has_vanished_store
-from symphony_doctor.safety.unit_faults import unit_obstacle
+from symphony_doctor.safety.unit_faults import blocking_unit_fault
 
 _STREAM_DIRECTORY: Final = re.compile(r"/([^/]+)/streams/([^/]+)")
 _CHECK_OF_UNITS: Final = "CF016"
@@ -43,15 +43,15 @@ _CHECKS_OF_FILES: Final = ("CF001", "DL008", "ID008", "ID009", "JS038")
 """The checks that report missing or foreign files of a node."""
 
 
-class Premises(Struct, frozen=True):
+class PreconditionCheck(Struct, frozen=True):
     """The ``steps`` of a remedy without those that have nothing to do, and its first unmet precondition, if any."""
 
     steps: tuple[AnyStep, ...]
-    false_premise: str = ""
+    failed_precondition: str = ""
     causes: Causes = frozenset()
 
 
-def check_premises(cluster: Cluster, steps: Iterable[AnyStep]) -> Premises:
+def check_preconditions(cluster: Cluster, steps: Iterable[AnyStep]) -> PreconditionCheck:
     """Check whether the steps of a remedy rely on a file or a node that is known to be missing or damaged.
 
     Return the first such unmet precondition, with the checks that can report its cause, and no steps. If there is none,
@@ -65,7 +65,9 @@ def check_premises(cluster: Cluster, steps: Iterable[AnyStep]) -> Premises:
         if _has_nothing_to_move(step, input_node):
             continue
         if unit_fault := _wrong_unit(cluster, step):
-            return Premises(steps=(), false_premise=unit_fault, causes=frozenset({(_CHECK_OF_UNITS, step.node or "")}))
+            return PreconditionCheck(
+                steps=(), failed_precondition=unit_fault, causes=frozenset({(_CHECK_OF_UNITS, step.node or "")})
+            )
         unmet_precondition = (
             _unusable_preferred_leader(cluster, step, changed_nodes)
             or _wrong_identity(cluster, identity, step, needed_steps)
@@ -73,10 +75,10 @@ def check_premises(cluster: Cluster, steps: Iterable[AnyStep]) -> Premises:
         )
         if unmet_precondition:
             causes = frozenset((code, _input_node_name(step)) for code in _CHECKS_OF_FILES)
-            return Premises(steps=(), false_premise=unmet_precondition, causes=causes)
+            return PreconditionCheck(steps=(), failed_precondition=unmet_precondition, causes=causes)
         needed_steps.append(step)
         changed_nodes |= _nodes_getting_files(step)
-    return Premises(tuple(needed_steps))
+    return PreconditionCheck(tuple(needed_steps))
 
 
 def _input_node_name(step: AnyStep) -> str:
@@ -108,7 +110,7 @@ def _nodes_getting_files(step: AnyStep) -> set[str | None]:
 def _wrong_unit(cluster: Cluster, step: AnyStep) -> str:
     """Return why a step cannot rely on the unit of its node; else an empty string."""
     node = cluster.node(step.node or "") if isinstance(step, Start | Restart | ChangeOwner) else None
-    return unit_obstacle(cluster, node) if node is not None else ""
+    return blocking_unit_fault(cluster, node) if node is not None else ""
 
 
 def _wrong_identity(cluster: Cluster, identity: DataIdentity, step: AnyStep, earlier: Iterable[AnyStep]) -> str:

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from symphony_doctor.model import timing
 from symphony_doctor.model.cluster import Cluster
-from symphony_doctor.model.copy_comparison import copy_of
+from symphony_doctor.model.copy_comparison import replica_numbers_of
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.jetstream import Stream
 from symphony_doctor.model.replica_sync import ReplicaSync
@@ -49,7 +49,7 @@ def is_reporting(before: Cluster, now: Cluster, name: str) -> bool:
     return not any(isinstance(other.jetstream, Seen) for other in before.nodes)
 
 
-def lagging(before: Cluster, now: Cluster, name: str) -> dict[StreamName, int]:
+def lagging_streams_of(before: Cluster, now: Cluster, name: str) -> dict[StreamName, int]:
     """Return the streams whose replica on a restarted node may be out of sync, each with its missing messages.
 
     The streams are keyed by account and name. A stream that has lost its leader or its followers since ``before``
@@ -108,7 +108,9 @@ def losses(before: Cluster, now: Cluster) -> Iterator[str]:
         if stream.config.mirror is not None or is_recreated:
             continue
         if text := lost_messages(
-            stream.name, copy_of(state_before.leader, state_before), copy_of(state_now.leader, state_now)
+            stream.name,
+            replica_numbers_of(state_before.leader, state_before),
+            replica_numbers_of(state_now.leader, state_now),
         ):
             yield text
 

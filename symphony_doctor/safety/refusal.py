@@ -7,19 +7,19 @@ from itertools import islice
 from typing import Final
 
 from symphony_doctor.model.command import Operation
-from symphony_doctor.model.copies import Conflict, Cost
+from symphony_doctor.model.copies import DiscardCost, ReplicaConflict
 from symphony_doctor.model.finding import Remedy
 from symphony_doctor.model.policy import SYSTEM_BUCKETS
 from symphony_doctor.model.steps import AnyStep
 from symphony_doctor.model.words import join_names, plural
-from symphony_doctor.safety.prediction import Danger, Forecast, Loss, PossibleLoss
+from symphony_doctor.safety.prediction import Danger, Forecast, PossibleLoss, PredictedLoss
 from symphony_doctor.safety.second_copies import UNKNOWN_SECOND_COPIES
 
 _MAX_NAMED_STREAMS: Final = 3
 """Streams whose numbers a remedy shows."""
 
 
-def operations(steps: Iterable[AnyStep]) -> dict[Operation, tuple[str, ...]]:
+def nodes_by_operation_of(steps: Iterable[AnyStep]) -> dict[Operation, tuple[str, ...]]:
     """Return the nodes that some steps start, stop, remove and so on, by operation, for a forecast of data loss.
 
     A step that ``is_prepared`` is skipped: earlier steps save its data, so the present state does not apply to it.
@@ -31,12 +31,12 @@ def operations(steps: Iterable[AnyStep]) -> dict[Operation, tuple[str, ...]]:
     return {operation: tuple(dict.fromkeys(names)) for operation, names in nodes_by_operation.items()}
 
 
-def refusal(operation: Operation, loss: Loss) -> str:
+def refusal(operation: Operation, loss: PredictedLoss) -> str:
     """Return the message that refuses a step."""
-    return f"Do not {operation} {loss.node} yet: {danger_words(loss)}"
+    return f"Do not {operation} {loss.node} yet: {describe_risk(loss)}"
 
 
-def objection(operation: Operation, forecast: Forecast) -> str:
+def refusal_of_forecast(operation: Operation, forecast: Forecast) -> str:
     """Return the reason why a step must not be taken yet; empty only if it is known to be safe.
 
     A certain loss, which comes first in the risks, gives a refusal. Possible losses give an instruction to verify.
@@ -45,12 +45,12 @@ def objection(operation: Operation, forecast: Forecast) -> str:
     if not risks:
         return ""
     first_risk = risks[0]
-    if isinstance(first_risk, Loss):
+    if isinstance(first_risk, PredictedLoss):
         return refusal(operation, first_risk)
     return " ".join(f"First {task[0].lower()}{task[1:]}." for task in preconditions(operation, forecast))
 
 
-def danger_words(loss: Loss | PossibleLoss) -> str:
+def describe_risk(loss: PredictedLoss | PossibleLoss) -> str:
     """Describe the loss that a step would cause, or the missing evidence for a possible loss."""
     if isinstance(loss, PossibleLoss):
         return f"a loss of data cannot be excluded ({loss.missing.why})"
@@ -109,14 +109,14 @@ def _task_for_unknown_data(operation: Operation, nodes: str) -> str:
     return f"Make sure that no stream has its only copy on {nodes}"
 
 
-def copy_refusal(cost: Cost) -> Remedy:
+def copy_refusal(cost: DiscardCost) -> Remedy:
     """Return the refusal to discard replicas, because they have messages that the remaining ones lack."""
     nodes = join_names(dict.fromkeys(conflict.node for conflict in cost.conflicts))
     title = f"Keep the data of {nodes}, which has messages that would be lost"
     return Remedy(title, (), follow_ups=_comparison_tasks(cost.conflicts))
 
 
-def copy_preconditions(cost: Cost) -> tuple[str, ...]:
+def copy_preconditions(cost: DiscardCost) -> tuple[str, ...]:
     """Return what to decide or verify before replicas of streams are discarded.
 
     ``cost.conflicts`` are the replicas with messages that the remaining ones lack. ``cost.unknown`` are the streams
@@ -138,7 +138,7 @@ def copy_preconditions(cost: Cost) -> tuple[str, ...]:
     return tuple(tasks)
 
 
-def _comparison_tasks(conflicts: Iterable[Conflict]) -> tuple[str, ...]:
+def _comparison_tasks(conflicts: Iterable[ReplicaConflict]) -> tuple[str, ...]:
     """Return tasks that ask a person to compare replicas, with the message counts of the discarded and the kept ones.
 
     There is one task for each of the first few streams, and one more that counts the rest.

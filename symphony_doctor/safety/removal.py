@@ -23,14 +23,14 @@ from symphony_doctor.model.retention import setting
 from symphony_doctor.model.scaling_mark import mark_in
 from symphony_doctor.model.stateful_sets import pod_name_of, stateful_set_of
 from symphony_doctor.model.words import first_few, join_names, plural
-from symphony_doctor.safety.ledger import Record
+from symphony_doctor.safety.ledger import LedgerRecord
 from symphony_doctor.safety.node_store import meta_store
 from symphony_doctor.safety.only_copies import OnlyCopy, lost_with
 from symphony_doctor.safety.prediction import PossibleLoss, Prediction
-from symphony_doctor.safety.preflight import Change, Shortage, Verdict, preflight, source_needs
+from symphony_doctor.safety.preflight import PreflightVerdict, ReplicaChange, Shortage, preflight, source_needs
 from symphony_doctor.safety.room import Room, StreamUse
 from symphony_doctor.safety.scaled_down import DroppedPod, dropped_pods, meta_peers
-from symphony_doctor.safety.scaling import is_staged, stream_obstacle
+from symphony_doctor.safety.scaling import is_staged, stream_scaling_refusal
 
 MIN_FAULT_TOLERANT: Final = 3
 """The fewest nodes or replicas that keep a quorum when one of them stops."""
@@ -87,7 +87,7 @@ class StreamPlan(Struct, frozen=True):
         return self.treatment is not Treatment.KEEP or bool(self.consumers) or self.is_marked
 
 
-class Removal(Struct, frozen=True):
+class RemovalPlan(Struct, frozen=True):
     """The remaining steps. ``node`` is the node's name, ``server`` its server name and ``peer`` its id.
 
     ``routes`` are pairs of a remaining node and an address in its nats.config. ``unread`` are the remaining nodes whose
@@ -205,7 +205,7 @@ def dropped_routes(cluster: Cluster) -> frozenset[str]:
 
 def plan_removal(
     cluster: Cluster, name: str, has_access: Callable[[str], bool], addresses: Collection[str] = ()
-) -> Removal | Refusal:
+) -> RemovalPlan | Refusal:
     """Plan the removal of a node, or of a peer that is no longer a node. Refuse if it would be unsafe.
 
     ``name`` is a node name, a server name or a peer id. ``has_access`` returns whether the streams of an account can be
@@ -228,7 +228,7 @@ def plan_removal(
     all_addresses = _addresses_of_departure(departure, name).union(addresses)
     # these servers run with a route to the node, and need a restart to drop it
     still_routing = [other for other in remaining if all_addresses.intersection(_running_routes(other))]
-    return Removal(
+    return RemovalPlan(
         node=node_name or name,
         server=departure.server_name,
         peer=departure.peer,
@@ -387,7 +387,7 @@ def _consumer_refusal(cluster: Cluster, peers: Collection[str]) -> Refusal | Non
     return Unready(f"No server leads these consumers: {first_few(names, 3)}. {repair_advice()}") if names else None
 
 
-def early_obstacle(cluster: Cluster, name: str) -> Refusal | None:
+def early_removal_refusal(cluster: Cluster, name: str) -> Refusal | None:
     """Return a refusal to remove a node if its name is unknown, or if too few nodes would remain.
 
     A pod is also refused if its StatefulSet would create it again. None of these checks needs the system account.
@@ -454,7 +454,7 @@ def _routes_to(addresses: frozenset[str], nodes: tuple[Node, ...]) -> Iterator[t
                 yield node.name, route
 
 
-def deleted_consumers(cluster: Cluster, removal: Removal, records: Iterable[Record]) -> tuple[str, ...]:
+def deleted_consumers(cluster: Cluster, removal: RemovalPlan, records: Iterable[LedgerRecord]) -> tuple[str, ...]:
     """Return the long-lived consumers that the removal of a peer can delete, as ``STREAM > NAME``.
 
     Before 2.15, a server deletes each consumer that has a replica on the removed peer but no durable name. The servers
@@ -479,7 +479,7 @@ def _all_run_2_15_or_later(cluster: Cluster) -> bool:
     return all(is_staged(node.server.value.version) for node in cluster.nodes if isinstance(node.server, Seen))
 
 
-def _recorded_consumers(records: Iterable[Record]) -> set[tuple[str, str, str]]:
+def _recorded_consumers(records: Iterable[LedgerRecord]) -> set[tuple[str, str, str]]:
     """Return the account, the stream and the name of each consumer in the ledger's records."""
     consumers: set[tuple[str, str, str]] = set()
     for record in records:
@@ -488,7 +488,7 @@ def _recorded_consumers(records: Iterable[Record]) -> set[tuple[str, str, str]]:
     return consumers
 
 
-def _streams_still_on_peer(removal: Removal) -> set[Key]:
+def _streams_still_on_peer(removal: RemovalPlan) -> set[Key]:
     """Return the streams that can have a replica on the peer when it is removed: all that are not kept or moved."""
     return {
         (plan.account, plan.name) for plan in removal.streams if plan.treatment not in {Treatment.KEEP, Treatment.MOVE}
@@ -516,7 +516,7 @@ def _refusal_for_cluster_state(
         return Refusal("The cluster has gateways, so its servers could move streams to another cluster")
     if not peers:
         return Unready(f"The meta group has no leader. {repair_advice()}")
-    if identity_mismatch := Prediction(cluster).obstacle(needs_quorum=False):
+    if identity_mismatch := Prediction(cluster).refusal(needs_quorum=False):
         return Refusal(f"The {identity_mismatch}")
     return None
 
@@ -777,8 +777,8 @@ class _StreamPlanner:
         The streams whose ``plans`` already give them more replicas take their room first.
         """
         already_raised = [key for key, plan in plans.items() if plan.treatment is Treatment.RAISE]
-        earlier_changes = [Change(room.streams[key], plans[key].replicas) for key in already_raised]
-        new_changes = [Change(room.streams[key], wanted) for key in streams]
+        earlier_changes = [ReplicaChange(room.streams[key], plans[key].replicas) for key in already_raised]
+        new_changes = [ReplicaChange(room.streams[key], wanted) for key in streams]
         verdicts = preflight(room, earlier_changes + new_changes)
         reasons = {}
         for verdict in verdicts[len(earlier_changes) :]:
@@ -788,19 +788,19 @@ class _StreamPlanner:
 
     def _scaling_refusal(self, stream: Stream) -> str:
         """Return why the servers cannot give a stream a new replica safely; empty if they can."""
-        return stream_obstacle(stream, [node.version for node in self._room_after.nodes])
+        return stream_scaling_refusal(stream, [node.version for node in self._room_after.nodes])
 
     def _placement_problems(self, plans: dict[Key, StreamPlan]) -> Iterator[str]:
         """Yield a sentence for each stream whose planned replicas cannot be placed on the remaining nodes."""
         affected = [plan for plan in plans.values() if plan.treatment is not Treatment.KEEP]
-        changes = [Change(self._usage_to_place(plan), plan.replicas) for plan in affected]
+        changes = [ReplicaChange(self._usage_to_place(plan), plan.replicas) for plan in affected]
         for plan, verdict in zip(affected, preflight(self._room_after, changes), strict=True):
             reasons = self._reasons_against(plan, verdict)
             # if the peer was removed already, a refusal saves nothing and would block the cleanup of its routes
             if reasons and self._is_peer:
                 yield f"Stream {plan.name} of account {plan.account_name} cannot leave the node: {'. '.join(reasons)}"
 
-    def _reasons_against(self, plan: StreamPlan, verdict: Verdict) -> list[str]:
+    def _reasons_against(self, plan: StreamPlan, verdict: PreflightVerdict) -> list[str]:
         """Return why the plan of a stream cannot be executed: a lack of room in ``verdict``, or an unsafe move.
 
         Limits that apply only when a stream or a consumer is created are ignored.

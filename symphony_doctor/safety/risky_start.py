@@ -172,7 +172,7 @@ def _has_majority_on(stream: Stream, node_names: set[str]) -> bool:
     return replicas > 1 and 2 * len(replica_nodes) > replicas
 
 
-def has_begun_sweep(cluster: Cluster, node: Node) -> bool:
+def has_begun_orphan_timer(cluster: Cluster, node: Node) -> bool:
     """Tell whether a started server has a meta leader. That starts the timer of its orphan cleanup.
 
     The cleanup deletes the streams that have no assignment. If the server does not report its meta leader, the

@@ -17,7 +17,7 @@ from symphony_doctor.model.finding import Remedy, Risk
 from symphony_doctor.model.stateful_sets import stateful_set_of
 from symphony_doctor.model.steps import Run
 from symphony_doctor.model.words import first_few, join_names
-from symphony_doctor.safety.only_copies import Holdings, OnlyCopy
+from symphony_doctor.safety.only_copies import DataPlacement, OnlyCopy
 
 _MAX_NAMED_ITEMS: Final = 3
 _STARTS: Final = frozenset({Operation.START, Operation.RESTART})
@@ -100,7 +100,7 @@ def _describe_losses(cluster: Cluster, restarted: Collection[str]) -> Iterator[s
 
 
 def _only_copies(cluster: Cluster, restarted: Collection[str]) -> list[str]:
-    risks = Holdings(cluster).lost_in_turn((Operation.RESTART, name) for name in restarted)
+    risks = DataPlacement(cluster).lost_in_turn((Operation.RESTART, name) for name in restarted)
     return [risk.words for risk in risks if isinstance(risk, OnlyCopy)]
 
 

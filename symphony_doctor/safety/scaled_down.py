@@ -105,14 +105,14 @@ def replicas_with(stateful_set: StatefulSet, pod: DroppedPod) -> int:
     return pod.ordinal - stateful_set.first_ordinal + 1
 
 
-def scale_words(name: str, replicas: int) -> tuple[str, ...]:
+def kubectl_scale_arguments(name: str, replicas: int) -> tuple[str, ...]:
     """Return the arguments of kubectl that set ``spec.replicas`` of a StatefulSet."""
     return "scale", "statefulset", name, f"--replicas={replicas}"
 
 
 def scale_line(stateful_set: StatefulSet, replicas: int) -> str:
     """Return the command that sets ``spec.replicas``, as a line to paste."""
-    return shell_line("kubectl", "-n", stateful_set.namespace, *scale_words(stateful_set.name, replicas))
+    return shell_line("kubectl", "-n", stateful_set.namespace, *kubectl_scale_arguments(stateful_set.name, replicas))
 
 
 def way_back_line(cluster: Cluster) -> str:

@@ -26,7 +26,7 @@ def is_staged(version: str) -> bool:
     return version in STAGED_SCALING
 
 
-def needs_pins(version: str) -> bool:
+def scales_consumers_separately(version: str) -> bool:
     """Tell whether a server version needs separate requests to scale the consumers of a stream.
 
     The consumers are then limited to their one replica while the stream is scaled, and get more afterwards.
@@ -44,7 +44,7 @@ def needs_second_update(version: str, had: int, wanted: int) -> bool:
     return 1 < had < wanted and version in OUTDATED_PEERS
 
 
-def needs_hold(config: Mapping[str, Any], version: str) -> bool:
+def must_use_limits_retention(config: Mapping[str, Any], version: str) -> bool:
     """Tell whether an interest stream must have limits retention while it is scaled.
 
     Otherwise its new replicas would drop the messages that arrive before they have the consumers.
@@ -72,7 +72,11 @@ def stages(config: Mapping[str, Any], state: Mapping[str, Any], version: str, ha
     """
     if version in ELECTION_GUARD:
         # the consumers of a work queue cannot be scaled apart from it
-        is_at_risk = needs_pins(version) and config.get("retention") == "workqueue" and state.get("consumer_count")
+        is_at_risk = (
+            scales_consumers_separately(version)
+            and config.get("retention") == "workqueue"
+            and state.get("consumer_count")
+        )
     else:
         is_at_risk = state["last_seq"] or state.get("consumer_count")
     if not is_at_risk:
@@ -80,7 +84,7 @@ def stages(config: Mapping[str, Any], state: Mapping[str, Any], version: str, ha
     return [replicas for replicas in (2, 3) if had < replicas < wanted]
 
 
-def obstacle(config: Mapping[str, Any], state: Mapping[str, Any], version: str) -> str:
+def scaling_refusal(config: Mapping[str, Any], state: Mapping[str, Any], version: str) -> str:
     """Return why a stream cannot get more replicas safely; empty if it can.
 
     ``config`` and ``state`` have the keys of STREAM.INFO.
@@ -94,7 +98,7 @@ def obstacle(config: Mapping[str, Any], state: Mapping[str, Any], version: str) 
             "before nats-server 2.15, a new leader finds its position in a source by its messages, "
             "so this stream would receive messages twice. Upgrade the servers first"
         )
-    return hold_obstacle(config, state) if needs_hold(config, version) else ""
+    return limits_retention_refusal(config, state) if must_use_limits_retention(config, version) else ""
 
 
 def _is_drained(state: Mapping[str, Any]) -> bool:
@@ -102,7 +106,7 @@ def _is_drained(state: Mapping[str, Any]) -> bool:
     return bool(state["last_seq"]) and not state["messages"]
 
 
-def hold_obstacle(config: Mapping[str, Any], state: Mapping[str, Any]) -> str:
+def limits_retention_refusal(config: Mapping[str, Any], state: Mapping[str, Any]) -> str:
     """Return why an interest stream must not have limits retention for a while; empty if it may.
 
     It then grows, and can discard old messages at a limit. ``config`` and ``state`` have the keys of STREAM.INFO.
@@ -140,7 +144,7 @@ def api_state(state: StreamState) -> dict[str, int]:
     }
 
 
-def stream_obstacle(stream: Stream, versions: Iterable[str]) -> str:
+def stream_scaling_refusal(stream: Stream, versions: Iterable[str]) -> str:
     """Return the first reason why one of these server versions cannot safely add replicas to a stream; else empty.
 
     If the stream's state is unknown, only a configuration that forbids replication counts.
@@ -150,6 +154,6 @@ def stream_obstacle(stream: Stream, versions: Iterable[str]) -> str:
     config = api_config(stream.config)
     state = api_state(stream.state)
     for version in versions:
-        if reason := obstacle(config, state, version):
+        if reason := scaling_refusal(config, state, version):
             return reason
     return ""

@@ -18,7 +18,7 @@ def versions_in(cluster: Cluster) -> dict[str, str]:
     return {node.name: node.version.value for node in cluster.nodes if isinstance(node.version, Seen)}
 
 
-def untested(versions: Mapping[str, str]) -> str:
+def untested_version_refusal(versions: Mapping[str, str]) -> str:
     """Return the refusal for the first node that does not run a tested release, or an empty string.
 
     ``versions`` are the NATS versions by node name. A prerelease, such as ``2.12.0-beta``, is not tested.

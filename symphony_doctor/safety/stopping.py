@@ -18,18 +18,18 @@ from symphony_doctor.model.lookup import reported_consumers
 from symphony_doctor.model.mirroring import Refill
 from symphony_doctor.model.pod_failures import pod_failing_in_rollout, runs_with_former_template
 from symphony_doctor.model.quorum import Quorum, misnamed_nodes, quorum_of
-from symphony_doctor.model.replica_sync import Group, Shortfall
+from symphony_doctor.model.replica_sync import ReplicaGroup, Shortfall
 from symphony_doctor.model.shared_host import store_sharers
 from symphony_doctor.model.stateful_sets import pod_awaited_before, why_no_route_resolves
 from symphony_doctor.model.units import unit_start
-from symphony_doctor.model.unloaded import reloadable_copies, unloaded_copies
+from symphony_doctor.model.unloaded import reloadable_replicas, unloaded_replicas
 from symphony_doctor.model.words import plural
 from symphony_doctor.safety.next_start import cannot_start, refused_system_account
 from symphony_doctor.safety.node_store import denied_data
-from symphony_doctor.safety.only_copies import Holdings, OnlyCopy, PlacedConsumer, unknown_origin
-from symphony_doctor.safety.prediction import Loss, PossibleLoss, Prediction
+from symphony_doctor.safety.only_copies import DataPlacement, OnlyCopy, PlacedConsumer, unknown_origin
+from symphony_doctor.safety.prediction import PossibleLoss, PredictedLoss, Prediction
 from symphony_doctor.safety.rejoining import route_certificate_doubt, route_certificate_flaw
-from symphony_doctor.safety.unit_faults import unit_obstacle
+from symphony_doctor.safety.unit_faults import blocking_unit_fault
 
 _NODES_IN_PAIR: Final = 2
 
@@ -46,7 +46,7 @@ class StoppedStream(Struct, frozen=True):
     behind: tuple[Shortfall, ...] = ()
 
 
-class Stopping(Struct, frozen=True):
+class StopEffects(Struct, frozen=True):
     """The predicted effects of stopping ``nodes`` together.
 
     ``peers_left`` peers of the meta group would be up, and it needs ``peers_needed``. ``dangers`` are the losses at the
@@ -63,7 +63,7 @@ class Stopping(Struct, frozen=True):
     mirrors: int
     consumers: tuple[str, ...]
     """consumers, as ``STREAM > NAME``, that lack a replica already: the loss of another one can stop them"""
-    dangers: tuple[Loss, ...]
+    dangers: tuple[PredictedLoss, ...]
     unknown: tuple[tuple[str, str], ...]
     down: tuple[str, ...] = ()
     unstartable: tuple[str, ...] = ()
@@ -80,7 +80,7 @@ class Stopping(Struct, frozen=True):
     """nodes whose certificate keeps them from opening their routes again, each with the reason"""
     volatile: tuple[str, ...] = ()
     """pods whose store may not be on a persistent volume"""
-    is_blind: bool = False
+    lacks_stream_list: bool = False
     """the quorum would be lost only if nodes whose state is unknown are down"""
     remote_peers: int = 0
     """the peers of the meta group behind gateways"""
@@ -138,14 +138,14 @@ class Stopping(Struct, frozen=True):
         )
 
 
-def stopping(cluster: Cluster, names: Iterable[str], *, is_preview: bool = False) -> Stopping:
+def stopping(cluster: Cluster, names: Iterable[str], *, is_preview: bool = False) -> StopEffects:
     """Predict how stopping the named nodes now affects the quorum, the streams, the consumers and their next start.
 
     Set ``is_preview`` for a plan: it trusts a leader's report that a replica is current, without a second sample.
     """
     nodes = tuple(dict.fromkeys(names))
     prediction = Prediction(cluster)
-    holdings = Holdings(cluster, prediction)
+    holdings = DataPlacement(cluster, prediction)
     stream_effects = _StreamEffects(cluster, nodes, holdings, is_preview=is_preview)
     next_start_risks = prediction.forecast(Operation.RESTART, nodes).risks
     memory_risks = holdings.lost_with(Operation.RESTART, nodes)
@@ -160,17 +160,17 @@ def stopping(cluster: Cluster, names: Iterable[str], *, is_preview: bool = False
     # holdings.consumers have one or two replicas, so the stop of any one ends their quorum
     stopped_consumers = [consumer for consumer in holdings.consumers if consumer.peers & stopping_peers]
     has_one_sample = isinstance(cluster.earlier, Missing)
-    effects = Stopping(
+    effects = StopEffects(
         nodes=nodes,
         peers_left=certainly_up,
         peers_needed=quorum.needed,
         remote_peers=len(quorum.remote),
-        is_blind=depends_on_unknown_peers,
+        lacks_stream_list=depends_on_unknown_peers,
         unavailable=tuple(stream_effects.unavailable),
         weakened=stream_effects.weakened,
         mirrors=stream_effects.mirrors,
         consumers=tuple(weak_consumers),
-        dangers=tuple(risk for risk in risks if isinstance(risk, Loss)),
+        dangers=tuple(risk for risk in risks if isinstance(risk, PredictedLoss)),
         unknown=tuple(distinct_doubts),
         lost=tuple(risk for risk in risks if isinstance(risk, OnlyCopy)),
         stopped_consumers=tuple(stopped_consumers),
@@ -196,14 +196,14 @@ def _peers_left(cluster: Cluster, quorum: Quorum, nodes: tuple[str, ...]) -> tup
     return certainly_up, possibly_up
 
 
-def _with_next_start(effects: Stopping, cluster: Cluster, running: list[Node]) -> Stopping:
+def _with_next_start(effects: StopEffects, cluster: Cluster, running: list[Node]) -> StopEffects:
     """Return the ``effects`` of a stop, completed with the state of its nodes and the reasons why they may not return.
 
     ``running`` are those of the nodes to stop that are not down yet. Most reasons are looked for only on them.
     """
     targets = [node for node in cluster.nodes if node.name in effects.nodes]
     failing_template = _pods_that_would_get_failing_template(cluster, targets)
-    unit_faults = _reasons_by_node(cluster, running, unit_obstacle)
+    unit_faults = _reasons_by_node(cluster, running, blocking_unit_fault)
     is_whole_pair = len(cluster.nodes) == _NODES_IN_PAIR and not any(node.is_down for node in cluster.nodes)
     return replace(
         effects,
@@ -269,8 +269,8 @@ def shared_stores(cluster: Cluster, names: Iterable[str]) -> Iterator[tuple[str,
 
 def _older_replicas(cluster: Cluster, nodes: list[Node]) -> Iterator[tuple[str, str]]:
     """Yield a node's name and a stream for each unloaded replica on ``nodes`` that is older than one elsewhere."""
-    names_by_stream = unloaded_copies(nodes)
-    for (account, stream), nodes_with_newest in reloadable_copies(cluster).items():
+    names_by_stream = unloaded_replicas(nodes)
+    for (account, stream), nodes_with_newest in reloadable_replicas(cluster).items():
         for name in names_by_stream.get((account, stream), ()):
             if nodes_with_newest and name not in nodes_with_newest:
                 yield name, stream
@@ -282,7 +282,10 @@ def _changes_user(node: Node) -> bool:
 
 
 def _doubts(
-    cluster: Cluster, running: list[Node], streams: _StreamEffects, risks: Iterable[Loss | OnlyCopy | PossibleLoss]
+    cluster: Cluster,
+    running: list[Node],
+    streams: _StreamEffects,
+    risks: Iterable[PredictedLoss | OnlyCopy | PossibleLoss],
 ) -> Iterator[tuple[str, str]]:
     """Yield a node's name and a reason for each doubt about the predicted effects of a stop.
 
@@ -304,7 +307,7 @@ def _doubts(
 class _StreamEffects:
     """The streams of a cluster, sorted by what the stop of some nodes does to them."""
 
-    def __init__(self, cluster: Cluster, nodes: tuple[str, ...], holdings: Holdings, *, is_preview: bool) -> None:
+    def __init__(self, cluster: Cluster, nodes: tuple[str, ...], holdings: DataPlacement, *, is_preview: bool) -> None:
         """Work out the effect on every stream if the named ``nodes`` stop together.
 
         With ``is_preview``, a leader's report that a replica is current is trusted without a second sample.
@@ -335,7 +338,7 @@ class _StreamEffects:
                 # no leader reports the replicas, so assume the best case, in which all are in sync
                 self._add(stream, remaining=len(stream.assigned.difference(nodes)), size=stream.config.num_replicas)
 
-    def _add_stream_with_leader(self, stream: Stream, group: Group, *, is_preview: bool) -> None:
+    def _add_stream_with_leader(self, stream: Stream, group: ReplicaGroup, *, is_preview: bool) -> None:
         """Record how the stop affects a stream whose leader reports its replicas, the ``group``.
 
         The stream keeps its quorum if a majority of its replicas stays up and is in sync. Two kinds of replicas
@@ -359,7 +362,7 @@ class _StreamEffects:
         behind = tuple(shortfall for shortfall in group.behind if shortfall.server in staying)
         self._add(stream, remaining=len(possibly_in_sync), size=group.size, behind=behind)
 
-    def _add_possible_loss_in_memory(self, stream: Stream, group: Group) -> None:
+    def _add_possible_loss_in_memory(self, stream: Stream, group: ReplicaGroup) -> None:
         """Record a possible loss if the stop takes a replica from a memory stream whose other replicas are unverified.
 
         A replica in memory fetches all messages again after every start, and its leader reports it as current
@@ -447,7 +450,7 @@ def _doubts_about_leaderless_streams(cluster: Cluster, names: tuple[str, ...]) -
     start. Any other leaderless stream casts doubt on the whole stop.
     """
     leaderless = _leaderless_streams(cluster)
-    nodes_with_newest = reloadable_copies(cluster)
+    nodes_with_newest = reloadable_replicas(cluster)
     unloaded = [stream for stream in leaderless if (stream.account, stream.name) in nodes_with_newest]
     for stream in unloaded:
         replica_nodes = stream.directories | stream.listed_by

@@ -23,7 +23,7 @@ from symphony_doctor.model.jetstream import Assignment, StoreLayout, Stream, unl
 from symphony_doctor.model.keys import system_account
 from symphony_doctor.model.log import FatalReason
 from symphony_doctor.model.lookup import hangs, is_last_peer, items_of
-from symphony_doctor.model.unloaded import reloadable_copies, unloaded_streams
+from symphony_doctor.model.unloaded import reloadable_replicas, unloaded_streams
 from symphony_doctor.model.words import join_names
 from symphony_doctor.safety.next_start import store_in_use
 from symphony_doctor.safety.node_store import (
@@ -54,12 +54,12 @@ class TornStream(Struct, frozen=True):
 
 
 class StoreDamage(Struct, frozen=True):
-    """The missing parts of a node's ``store``. ``obstacle`` explains why a refill is not possible now."""
+    """The missing parts of a node's ``store``. ``refusal`` explains why a refill is not possible now."""
 
     store: str = ""
     streams: tuple[TornStream, ...] = ()
     is_meta_torn: bool = False
-    obstacle: str = ""
+    refusal: str = ""
 
     @property
     def exists(self) -> bool:
@@ -69,7 +69,7 @@ class StoreDamage(Struct, frozen=True):
     @property
     def can_refill(self) -> bool:
         """Tell whether the store is damaged, and the other nodes are known to have all the missing data."""
-        return self.exists and not self.obstacle
+        return self.exists and not self.refusal
 
 
 class StoreDamages:
@@ -78,7 +78,7 @@ class StoreDamages:
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
         self._prediction = Prediction(cluster)
-        self._reloadable = reloadable_copies(cluster)
+        self._reloadable = reloadable_replicas(cluster)
         self._system_account = system_account(cluster)
         self._damage_by_node: dict[str, StoreDamage] = {}
         """a cache of the data that is missing from each store, by node name"""
@@ -91,13 +91,13 @@ class StoreDamages:
         damage = self._torn_parts(node)
         if not damage.exists:
             return damage
-        if refusal := self.replication_obstacle(node):
-            return replace(damage, obstacle=refusal)
+        if refusal := self.replication_refusal(node):
+            return replace(damage, refusal=refusal)
         if single_streams := self.single_streams(node):
-            return replace(damage, obstacle=f"{node.name} has the only copy of {single_streams[0].name}")
+            return replace(damage, refusal=f"{node.name} has the only copy of {single_streams[0].name}")
         return damage
 
-    def replication_obstacle(self, node: Node) -> str:
+    def replication_refusal(self, node: Node) -> str:
         """Return the first reason why peers cannot refill a node's meta group and replicated streams; else empty."""
         return next(self._reasons_against_refill(node, self._torn_parts(node)), "")
 
@@ -113,7 +113,7 @@ class StoreDamages:
     def _torn_parts(self, node: Node) -> StoreDamage:
         """Return the streams whose files a node's store lacks, and whether its meta group state is damaged.
 
-        A store that cannot be judged has no damage. The result is cached, and its ``obstacle`` is not filled in.
+        A store that cannot be judged has no damage. The result is cached, and its ``refusal`` is not filled in.
         """
         if node.name not in self._damage_by_node:
             if store := self._store_path(node):

@@ -41,7 +41,7 @@ def unit_faults(cluster: Cluster, node: Node) -> tuple[UnitFault, ...]:
     return tuple(_UnitReview(cluster, node, start).faults()) if start is not None else ()
 
 
-def unit_obstacle(cluster: Cluster, node: Node) -> str:
+def blocking_unit_fault(cluster: Cluster, node: Node) -> str:
     """Return a clause on why a node must not start before a person has corrected its unit; empty if it may."""
     for fault in unit_faults(cluster, node):
         if fault.blocks_start:

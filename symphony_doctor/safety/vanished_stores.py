@@ -15,7 +15,7 @@ from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.jetstream import StreamState
 from symphony_doctor.model.lookup import reported_streams
 from symphony_doctor.safety.node_store import StreamKey, has_vanished_store, held_streams, stopped_beside_vanished
-from symphony_doctor.safety.only_copies import Content, Holdings, OnlyCopy
+from symphony_doctor.safety.only_copies import DataPlacement, LostContent, OnlyCopy
 from symphony_doctor.safety.prediction import Prediction
 from symphony_doctor.safety.store_damage import StoreDamages
 
@@ -47,23 +47,23 @@ class VanishedStores:
         False if no damage was found for one of the stores, because the data to refill is then unknown.
         """
         damages = self._damages
-        return all(damages.of(node).exists and not damages.replication_obstacle(node) for node in self.nodes)
+        return all(damages.of(node).exists and not damages.replication_refusal(node) for node in self.nodes)
 
     def only_copies(self) -> tuple[OnlyCopy, ...]:
         """Return the streams and the positions of consumers that only the vanished stores had; streams first."""
-        risks = Holdings(self._cluster, self._prediction).lost_with(Operation.REPLACE, self.names)
+        risks = DataPlacement(self._cluster, self._prediction).lost_with(Operation.REPLACE, self.names)
         copies = {risk for risk in risks if isinstance(risk, OnlyCopy) and self._is_on_disk(risk)}
         for node in self.nodes:
             # lost_with omits empty streams, but these lose their last sequence, so add all streams with one replica
             keys = self._damages.single_streams(node)
-            copies.update(OnlyCopy(Content.STREAM, key.account, key.name) for key in keys)
-        return tuple(sorted(copies, key=lambda copy: (copy.content is Content.CONSUMER, copy)))
+            copies.update(OnlyCopy(LostContent.STREAM, key.account, key.name) for key in keys)
+        return tuple(sorted(copies, key=lambda copy: (copy.content is LostContent.CONSUMER, copy)))
 
     def _is_on_disk(self, copy: OnlyCopy) -> bool:
         """Tell whether lost data belongs to a file stream. For an unknown stream, the kind of loss decides."""
         stream = self._cluster.stream(copy.account, copy.stream)
         if stream is None:
-            return copy.content is not Content.MEMORY_STREAM
+            return copy.content is not LostContent.MEMORY_STREAM
         return stream.config.is_file
 
     def source(self) -> Node | None:

@@ -8,9 +8,15 @@ from typing import Final
 
 from msgspec import Struct
 
-from symphony_doctor.model.copies import Copies, Vote
-from symphony_doctor.model.copy_comparison import LASTING, Comparison, Copy, Relation, copy_of
-from symphony_doctor.model.copy_samples import CopySamples
+from symphony_doctor.model.copies import ClusterReplicas, ReplicaChoice
+from symphony_doctor.model.copy_comparison import (
+    PERSISTENT_RELATIONS,
+    ReplicaComparison,
+    ReplicaNumbers,
+    ReplicaRelation,
+    replica_numbers_of,
+)
+from symphony_doctor.model.copy_samples import ReplicaSamples
 from symphony_doctor.model.jetstream import Replica, Stream
 from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.raft import peer_id
@@ -86,16 +92,19 @@ class WholeCopies(Assignments):
                 yield _ReplicaAhead(follower.node, key, is_certain=has_stopped_growing)
 
     @staticmethod
-    def _has_extra_messages(comparison: Comparison, follower: Copy, leader: Copy) -> bool:
+    def _has_extra_messages(comparison: ReplicaComparison, follower: ReplicaNumbers, leader: ReplicaNumbers) -> bool:
         """Tell whether a follower has a higher last sequence and more messages than its leader.
 
         Messages that have only just arrived do not count (``SAME``). Neither do those of a replica with another
         history (``DIVERGED``), because that is reported separately.
         """
         has_more = follower.last > leader.last and (follower.messages or 0) > (leader.messages or 0)
-        return has_more and comparison.relation(leader, follower) not in {Relation.SAME, Relation.DIVERGED}
+        return has_more and comparison.relation(leader, follower) not in {
+            ReplicaRelation.SAME,
+            ReplicaRelation.DIVERGED,
+        }
 
-    def _has_stopped_growing(self, replica: Copy, earlier_sample: Copy | None) -> bool:
+    def _has_stopped_growing(self, replica: ReplicaNumbers, earlier_sample: ReplicaNumbers | None) -> bool:
         """Tell whether a replica has had no message recently, or none since an earlier sample of it."""
         is_unchanged = earlier_sample is not None and earlier_sample.last == replica.last
         return replica.last_at < self._samples.quiet_since or is_unchanged
@@ -112,9 +121,9 @@ class WholeCopies(Assignments):
         return {server: tuple(streams) for server, streams in streams_by_server.items()}
 
     @cached_property
-    def _replica_choices(self) -> tuple[Vote, ...]:
+    def _replica_choices(self) -> tuple[ReplicaChoice, ...]:
         """For each stream whose replicas differ permanently, the choice of which of them to keep."""
-        return Copies(self._cluster).votes
+        return ClusterReplicas(self._cluster).votes
 
     def contents(self, account: str, stream: str) -> Mapping[str, tuple[int, int]]:
         """Return the number of messages and the last sequence of a stream on each server."""
@@ -243,14 +252,17 @@ class WholeCopies(Assignments):
             yield replica.peer or peer_id(replica.name)
         for comparison, leader, follower in self._follower_comparisons(stream):
             # A follower that has removed more messages than its leader has a gap. That proves nothing in a stream from
-            # which acknowledgements remove messages (``is_consumed``), because each replica does so at another time.
-            has_gap = not comparison.removals.is_consumed and comparison.has_removed_more(follower, leader)
-            if has_gap or comparison.relation(follower, leader) in LASTING:
+            # which acknowledgements remove messages (``acks_remove_messages``), because each replica does so at another
+            # time.
+            has_gap = not comparison.removals.acks_remove_messages and comparison.has_removed_more(follower, leader)
+            if has_gap or comparison.relation(follower, leader) in PERSISTENT_RELATIONS:
                 yield self.peer(follower.node)
-            elif follower.is_current and comparison.relation(leader, follower) is Relation.LACKING:
+            elif follower.is_current and comparison.relation(leader, follower) is ReplicaRelation.LACKING:
                 yield self.peer(leader.node)
 
-    def _follower_comparisons(self, stream: Stream) -> Iterator[tuple[Comparison, Copy, Copy]]:
+    def _follower_comparisons(
+        self, stream: Stream
+    ) -> Iterator[tuple[ReplicaComparison, ReplicaNumbers, ReplicaNumbers]]:
         """Yield for each follower that reports a stream: the comparison of all copies, the leader's copy, and its own.
 
         Nothing is yielded if no server reports the stream, or if all copies have the same counts and sequences.
@@ -258,7 +270,7 @@ class WholeCopies(Assignments):
         if stream.state is None or not self._samples.may_differ(stream):
             return
         comparison = self._samples.comparison(stream)
-        leader = copy_of(self._samples.leader(stream), stream.state, is_current=True)
+        leader = replica_numbers_of(self._samples.leader(stream), stream.state, is_current=True)
         for name, replica in comparison.copies.items():
             # a copy that was read from a disk has no message count
             is_reported = replica.messages is not None
@@ -266,9 +278,9 @@ class WholeCopies(Assignments):
                 yield comparison, leader, replica
 
     @cached_property
-    def _samples(self) -> CopySamples:
+    def _samples(self) -> ReplicaSamples:
         """The message counts and sequences of each stream on each node, in this sample and in the earlier one."""
-        return CopySamples(self._cluster)
+        return ReplicaSamples(self._cluster)
 
 
 def _replicas_not_current(stream: Stream) -> list[Replica]:

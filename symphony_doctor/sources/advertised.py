@@ -12,7 +12,7 @@ from symphony_doctor.model.server import Greeting
 from symphony_doctor.model.services import AdvertisedAddress
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.nats import info
-from symphony_doctor.sources.nats.finder import brief
+from symphony_doctor.sources.nats.finder import timeout_for_guess
 from symphony_doctor.sources.observation import Address, ServerAnswers
 
 KnownGreeting = Callable[[Address], Awaitable[ServerAnswers] | None]
@@ -47,7 +47,7 @@ async def _read_greeting(address: Address, deadline: Deadline) -> Evidence[Greet
     The first attempt is short, because a firewall may drop the packets in a healthy cluster. Only a port that accepts
     the connection but sends nothing gets a second attempt, with all the remaining time.
     """
-    short_deadline = Deadline.after(min(deadline.remaining, brief(deadline.seconds)))
+    short_deadline = Deadline.after(min(deadline.remaining, timeout_for_guess(deadline.seconds)))
     response = await info.greet(address.host, address.port, short_deadline)
     if _reason(response.greeting) is Reason.NO_RESPONSE:
         has_time_for_retry = deadline.remaining >= deadline.seconds / 2

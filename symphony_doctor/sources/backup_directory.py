@@ -11,10 +11,10 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from symphony_doctor.formats.backup_manifest import MANIFEST, Manifest, SavedStream
+from symphony_doctor.formats.backup_manifest import MANIFEST, BackupManifest, SavedStream
 from symphony_doctor.model.backups import Backups, BackupSummary, StreamBackup
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
-from symphony_doctor.sources.backups import all_folders, describe, is_fuller
+from symphony_doctor.sources.backups import all_folders, describe, has_lost_messages_since
 from symphony_doctor.sources.deadline import Deadline, run_in_thread
 from symphony_doctor.sources.files.reading import read_failure
 from symphony_doctor.sources.observation import BackupDirectory
@@ -89,7 +89,7 @@ def _read_folders(folders: Iterable[Path], where: str, deadline: Deadline) -> Ev
     return Seen(Backups(where, complete=tuple(complete), unusable=tuple(unusable), streams=streams), where)
 
 
-def _summarize(folder: Path, manifest: Manifest) -> BackupSummary:
+def _summarize(folder: Path, manifest: BackupManifest) -> BackupSummary:
     summary = BackupSummary(str(folder), manifest.started_at.timestamp(), manifest.system_account)
     if manifest.identity is None:
         return summary
@@ -97,7 +97,7 @@ def _summarize(folder: Path, manifest: Manifest) -> BackupSummary:
 
 
 def _update_best_backups(
-    best_by_stream: dict[tuple[str, str], _StreamInBackup], folder: Path, manifest: Manifest
+    best_by_stream: dict[tuple[str, str], _StreamInBackup], folder: Path, manifest: BackupManifest
 ) -> None:
     """Record a backup in ``best_by_stream`` for each stream of which it is the best so far. Call it newest first.
 
@@ -108,14 +108,16 @@ def _update_best_backups(
     for stream in manifest.streams:
         newer = best_by_stream.get(stream.key)
         # the newer backup is empty, and retention does not explain why this older one has more
-        is_emptied_since = newer is not None and not newer.saved.messages and is_fuller(stream, newer.saved)
+        is_emptied_since = (
+            newer is not None and not newer.saved.messages and has_lost_messages_since(stream, newer.saved)
+        )
         if newer is None or is_emptied_since:
             account_name = unique_names.get(stream.account, "")
             backup = StreamBackup(*stream.key, account_name, str(folder), started_at)
             best_by_stream[stream.key] = _StreamInBackup(stream, backup)
 
 
-def _unique_account_names(manifest: Manifest) -> dict[str, str]:
+def _unique_account_names(manifest: BackupManifest) -> dict[str, str]:
     """Return the names of a backup's accounts by ID, without the names that several accounts share."""
     name_counts = Counter(account.name for account in manifest.accounts)
     return {account.id: account.name for account in manifest.accounts if name_counts[account.name] == 1}

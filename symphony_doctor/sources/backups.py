@@ -19,8 +19,8 @@ from symphony_doctor.formats.backup_manifest import (
     MANIFEST,
     PARTIAL,
     WHOLE_NAME,
+    BackupManifest,
     BadBackupError,
-    Manifest,
     SavedFile,
     SavedStream,
     read_manifest,
@@ -32,7 +32,7 @@ class Backup(Struct, frozen=True):
     """A backup with a valid manifest and unverified files. With ``is_default``, the user named only its directory."""
 
     folder: Path
-    manifest: Manifest
+    manifest: BackupManifest
     is_default: bool = False
 
     def open(self, file: SavedFile) -> BinaryIO:
@@ -54,7 +54,7 @@ class Backup(Struct, frozen=True):
             raise BadBackupError(f"cannot read {self.folder / file.path}: {reason_of(error)}") from None
 
 
-class Listed(Struct, frozen=True):
+class ListedBackup(Struct, frozen=True):
     """A folder of a backup directory, with its time in whole seconds. ``reason`` is why it has no ``backup``."""
 
     folder: Path
@@ -137,7 +137,7 @@ def other_backups(backup: Backup) -> Iterator[Backup]:
                 yield other
 
 
-def is_fuller(old: SavedStream, new: SavedStream) -> bool:
+def has_lost_messages_since(old: SavedStream, new: SavedStream) -> bool:
     """Tell whether a stream has lost messages between two backups, other than by its retention."""
     # these limits cannot explain an empty stream; expiry of all messages is tested separately
     limits = ("max_age", "max_bytes", "allow_msg_ttl") if new.messages else ()
@@ -158,7 +158,7 @@ def all_folders(directory: Path, most: int | None = None) -> list[Path]:
     return sorted(folders, key=_creation_order, reverse=True)
 
 
-def describe(folder: Path) -> Listed:
+def describe(folder: Path) -> ListedBackup:
     """Return the state of a backup folder. Without a valid manifest, its time comes from the name of the folder."""
     try:
         backup = read_backup(folder)
@@ -167,13 +167,13 @@ def describe(folder: Path) -> Listed:
         with suppress(ValueError):
             started_at = datetime.strptime(folder.name[:16], "%Y%m%dT%H%M%S%z")
         if folder.suffix == PARTIAL:
-            return Listed(folder, started_at, "unfinished", reason=str(error))
-        return Listed(folder, started_at, "damaged", reason=str(error))
+            return ListedBackup(folder, started_at, "unfinished", reason=str(error))
+        return ListedBackup(folder, started_at, "damaged", reason=str(error))
     started_at = backup.manifest.started_at.astimezone(UTC).replace(microsecond=0)
-    return Listed(folder, started_at, "complete" if backup.manifest.is_whole else "incomplete", backup)
+    return ListedBackup(folder, started_at, "complete" if backup.manifest.is_whole else "incomplete", backup)
 
 
-def list_backups(path: Path) -> Iterator[Listed]:
+def list_backups(path: Path) -> Iterator[ListedBackup]:
     """Read one backup, or all in a directory, newest first. Raises ``BadBackupError`` if no backup exists."""
     is_backup = os.path.lexists(path / MANIFEST) or WHOLE_NAME.match(path.name)
     try:
@@ -207,12 +207,12 @@ def open_backup(path: Path, up_to: datetime | None = None) -> Backup:
     raise BadBackupError(_why_no_backup(path, up_to, passed_over, list_hint))
 
 
-def _is_incomplete(listed: Listed) -> bool:
+def _is_incomplete(listed: ListedBackup) -> bool:
     # a suffix on the name of the folder marks a backup that is not complete
     return bool(listed.folder.suffix) or listed.state == "incomplete"
 
 
-def _why_no_backup(path: Path, up_to: datetime | None, incomplete: list[Listed], list_hint: str) -> str:
+def _why_no_backup(path: Path, up_to: datetime | None, incomplete: list[ListedBackup], list_hint: str) -> str:
     """Return the error message for a directory that has no complete backup, but maybe ``incomplete`` ones.
 
     It names the newest incomplete backup that can be read. If none can be read, it says why.

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from symphony_doctor.bundles.collection import COLLECTION, MAX_BYTES, Collection, read_collection
 from symphony_doctor.bundles.manifest import SNAPSHOT, BundleError, Manifest, check_time, read_json
 from symphony_doctor.errors import InputError
-from symphony_doctor.model.cluster import BUNDLE_MARK
+from symphony_doctor.model.cluster import BUNDLE_SEPARATOR
 from symphony_doctor.model.command import doctor_command
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.sources.archive import Visit, open_bundle, read_small_file
@@ -33,7 +33,7 @@ class Bundle(Struct, frozen=True):
     snapshot: Snapshot
 
 
-class Origin(Struct, frozen=True):
+class BundleOrigin(Struct, frozen=True):
     """The machine on which the bundle at ``path`` was collected, and the call that did it."""
 
     path: Path
@@ -41,13 +41,13 @@ class Origin(Struct, frozen=True):
     collection: Collection
 
 
-def read_origin(path: Path) -> Origin:
+def read_origin(path: Path) -> BundleOrigin:
     """Read where a bundle comes from, without its evidence. Raises ``InputError``."""
     try:
         manifest, content = read_small_file(path, COLLECTION, MAX_BYTES)
     except BundleError as error:
         raise InputError(f"cannot read the bundle {path}: {error}") from None
-    return Origin(path, manifest.host, read_collection(content, manifest))
+    return BundleOrigin(path, manifest.host, read_collection(content, manifest))
 
 
 def read_bundle(path: Path, visit: Visit | None = None) -> Bundle:
@@ -104,7 +104,7 @@ def _decode_snapshot(size: int, read: Callable[[int], bytes], schema: int) -> Sn
     return snapshot
 
 
-def merged(bundles: Iterable[Bundle]) -> Snapshot:
+def merge_bundles(bundles: Iterable[Bundle]) -> Snapshot:
     """Join the evidence of several bundles, as if one run had made it. Raises ``InputError``.
 
     ``network`` is set if any bundle queried the network. ``credentials`` is set if any bundle did so with credentials,
@@ -168,7 +168,7 @@ def _with_unique_directory(observation: _Observed, path: Path, shared: set[str])
         return observation
     if observation.directory not in shared:
         return observation
-    return replace(observation, directory=f"{path}{BUNDLE_MARK}{observation.directory}")
+    return replace(observation, directory=f"{path}{BUNDLE_SEPARATOR}{observation.directory}")
 
 
 def _with_fingerprint_key(observation: Observation, key: str) -> Observation:

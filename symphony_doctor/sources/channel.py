@@ -14,12 +14,12 @@ from wsproto import utilities  # not later: the import would use up the short ti
 from wsproto.frame_protocol import FrameProtocol, Opcode, ParseFailed
 
 from symphony_doctor.formats.position import NOT_JSON
-from symphony_doctor.model.client_path import Endpoint, Protocol, Stage
+from symphony_doctor.model.client_path import ClientEndpoint, Protocol, Stage
 from symphony_doctor.model.evidence import Missing, Reason
 from symphony_doctor.model.names import is_address
 from symphony_doctor.sources.connecting import may_use_ssh, open_connection
 from symphony_doctor.sources.deadline import Deadline, connection_failure
-from symphony_doctor.sources.http_client import Response
+from symphony_doctor.sources.http_client import HttpResponse
 from symphony_doctor.sources.nats.credentials import Credentials, sign_in
 from symphony_doctor.sources.nats.info import MAX_LINE_BYTES, PATIENCE, Info
 from symphony_doctor.sources.nats.tls import presented_chain
@@ -62,7 +62,9 @@ class Channel:
 
     _reader: asyncio.StreamReader
 
-    def __init__(self, endpoint: Endpoint, context: ssl.SSLContext, origin: str | None = "", address: str = "") -> None:
+    def __init__(
+        self, endpoint: ClientEndpoint, context: ssl.SSLContext, origin: str | None = "", address: str = ""
+    ) -> None:
         """Prepare a connection, without opening it.
 
         ``origin`` is the Origin header of a WebSocket: that of the endpoint if it is empty, and no header if it is
@@ -71,7 +73,7 @@ class Channel:
         self.endpoint = endpoint
         self.stage = Stage.NAME
         """the step of the connection that is being tried, so that an error can name it"""
-        self.response: Response | None = None
+        self.response: HttpResponse | None = None
         self.info: ClientInfo | None = None
         """the server's greeting"""
         self.tls: ssl.SSLObject | None = None
@@ -292,7 +294,7 @@ class Channel:
             await self._connect()
             await self._start_tls()
 
-    async def _request(self, headers: dict[str, str]) -> Response:
+    async def _request(self, headers: dict[str, str]) -> HttpResponse:
         """Send an HTTP GET for the endpoint's path. Return the status and the headers of the response, not its body.
 
         Raises ``_UnexpectedError`` if the response is not HTTP, or if a proxy reports that its backend has failed.
@@ -304,7 +306,7 @@ class Channel:
         await self._send("\r\n".join((request_line, *header_lines, "", "")).encode())
 
         status = _http_status(await self.readline())
-        self.response = Response(status, await self._read_headers())
+        self.response = HttpResponse(status, await self._read_headers())
         if status in _GATEWAY_ERRORS:
             raise _UnexpectedError(f"HTTP {status}")
         return self.response

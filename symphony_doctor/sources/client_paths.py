@@ -16,7 +16,7 @@ from urllib.parse import urljoin
 from msgspec.structs import replace
 
 from symphony_doctor.formats.endpoints import parse_endpoint
-from symphony_doctor.model.client_path import ClientPath, Endpoint, PathSource, Protocol, Stage
+from symphony_doctor.model.client_path import ClientEndpoint, ClientPath, PathSource, Protocol, Stage
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.listeners import LOOPBACK_HOSTS
@@ -27,9 +27,9 @@ from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.http_client import MAX_REDIRECTS, REDIRECTS
 from symphony_doctor.sources.nats import tls as presented
 from symphony_doctor.sources.nats.credentials import Credentials, Tls, sign_in
-from symphony_doctor.sources.nats.finder import brief
+from symphony_doctor.sources.nats.finder import timeout_for_guess
 from symphony_doctor.sources.nats.info import greeting_of
-from symphony_doctor.sources.path_targets import Target
+from symphony_doctor.sources.path_targets import ClientTarget
 from symphony_doctor.sources.tls_context import client_context
 
 ATTEMPTS: Final = 3
@@ -44,7 +44,7 @@ _USUAL_TIMEOUT: Final = 5.0
 _OK: Final = 200
 
 
-class Walker:
+class ClientPathTester:
     """A tester that connects to a cluster as its clients do.
 
     ``user`` has just logged in to a node, so its credentials are valid. ``seconds`` is the timeout of each path.
@@ -60,17 +60,17 @@ class Walker:
         }
         self._server_ids_by_node = [_server_ids(node) for node in cluster.nodes]
 
-    async def walk_all(self, targets: Sequence[Target]) -> tuple[ClientPath, ...]:
+    async def walk_all(self, targets: Sequence[ClientTarget]) -> tuple[ClientPath, ...]:
         """Test all paths concurrently."""
         with as_client():
             return tuple(await asyncio.gather(*map(self._walk, targets)))
 
-    async def _walk(self, target: Target) -> ClientPath:
+    async def _walk(self, target: ClientTarget) -> ClientPath:
         """Test one address in the way that a client would connect to it, and return how far the client gets."""
         path = _new_path(target)
         # it is known beforehand why the address cannot be tested
-        if target.obstacle is not None:
-            return replace(path, failure=target.obstacle)
+        if target.blocker is not None:
+            return replace(path, failure=target.blocker)
         earlier_greeting = self._greetings.get(target.endpoint.authority)
         # if this run has already connected to an address that a server advertises, it needs no second test. A
         # connection through SSH does not count, because clients cannot use that way
@@ -81,7 +81,7 @@ class Walker:
             return await self._attempt_repeatedly(target, deadline)
         return await self._attempt(target, deadline)
 
-    async def _attempt_repeatedly(self, target: Target, deadline: Deadline) -> ClientPath:
+    async def _attempt_repeatedly(self, target: ClientTarget, deadline: Deadline) -> ClientPath:
         """Try a public address several times, and return the most informative attempt, with the number of failures.
 
         One attempt is not enough, because a load balancer may send only some connections to a broken node.
@@ -98,7 +98,7 @@ class Walker:
         failure_count = ATTEMPTS if has_login_failed else len(failed)
         return replace(reported, attempts=ATTEMPTS, failures=failure_count)
 
-    async def _attempt(self, target: Target, deadline: Deadline) -> ClientPath:
+    async def _attempt(self, target: ClientTarget, deadline: Deadline) -> ClientPath:
         """Connect once, and follow HTTP redirects that keep the host and the path. Return the last connection's result.
 
         The certificate is not verified here, because a server logs each handshake that a client rejects.
@@ -120,7 +120,7 @@ class Walker:
             visited.add(destination)
             target = replace(target, endpoint=destination)
 
-    async def _verify_and_log_in(self, target: Target, path: ClientPath) -> ClientPath:
+    async def _verify_and_log_in(self, target: ClientTarget, path: ClientPath) -> ClientPath:
         """Connect again to a ``path`` that works, this time verifying the certificate, and log in if a node greets.
 
         Return the path with the result: an untrusted certificate, a failed login, or a successful one. Return it
@@ -168,7 +168,7 @@ class Walker:
             return replace(path, stage=error.stage, failure=error.missing)
         return path
 
-    def _channel(self, target: Target, context: ssl.SSLContext) -> Channel:
+    def _channel(self, target: ClientTarget, context: ssl.SSLContext) -> Channel:
         """Return an unopened connection to a target, with the headers that a browser on its page would send."""
         origin = target.page.origin if target.page else None
         channel = Channel(target.endpoint, context, origin, target.address)
@@ -178,7 +178,7 @@ class Walker:
         channel.expects_tls_first = any(greeting.tls_first for greeting in self._greetings.values())
         return channel
 
-    async def _open(self, target: Target, channel: Channel, deadline: Deadline) -> ClientPath:
+    async def _open(self, target: ClientTarget, channel: Channel, deadline: Deadline) -> ClientPath:
         """Open a channel, and return the stage that it reached, with its certificate, HTTP status and greeting.
 
         A failure is recorded in the result, and not raised. For HTTP, any status other than 200 is a failure.
@@ -211,7 +211,7 @@ class Walker:
             is_foreign=greeting is not None and self._is_foreign(greeting),
         )
 
-    def _connect_within(self, target: Target) -> float | None:
+    def _connect_within(self, target: ClientTarget) -> float | None:
         """Return a short connect timeout for a port that a firewall may block on purpose; ``None`` for other ports."""
         is_from_user = target.source in {PathSource.GIVEN, PathSource.USUAL}
         is_loopback = (target.address or target.endpoint.host) in LOOPBACK_HOSTS
@@ -219,7 +219,7 @@ class Walker:
             return None
         is_slow_network = self._seconds > _USUAL_TIMEOUT
         if target.source is PathSource.PROXY_FILE or is_slow_network:
-            return brief(self._seconds)
+            return timeout_for_guess(self._seconds)
         return _GUESSED_PORT_SECONDS
 
     def _is_node(self, server_id: str) -> bool:
@@ -245,7 +245,7 @@ class Walker:
         return public_context(self._tls)
 
 
-def _redirected_to(path: ClientPath, channel: Channel) -> Endpoint | None:
+def _redirected_to(path: ClientPath, channel: Channel) -> ClientEndpoint | None:
     """Return where an HTTP response redirects to; else ``None``. Browsers do not follow the redirect of a WebSocket."""
     is_redirect = path.protocol is Protocol.HTTP and path.status in REDIRECTS
     if not is_redirect or channel.response is None:
@@ -253,7 +253,7 @@ def _redirected_to(path: ClientPath, channel: Channel) -> Endpoint | None:
     return _redirect_destination(path.url, channel.response.headers.get("location"))
 
 
-def _is_same_page(destination: Endpoint, path: ClientPath, target: Target) -> bool:
+def _is_same_page(destination: ClientEndpoint, path: ClientPath, target: ClientTarget) -> bool:
     """Tell whether a redirect keeps the host, the protocol and the URL path. One to a login page does not."""
     is_same_service = destination.host == path.host and destination.protocol == path.protocol
     return is_same_service and destination.path == target.endpoint.path
@@ -277,7 +277,7 @@ def _server_ids(node: Node) -> set[str]:
     return {response.value.server_id for response in responses if isinstance(response, Seen)}
 
 
-def _redirect_destination(url: str, location: str | None) -> Endpoint | None:
+def _redirect_destination(url: str, location: str | None) -> ClientEndpoint | None:
     """Return the endpoint in the Location header of a response from ``url``; ``None`` if it is absent or invalid."""
     try:
         return parse_endpoint(urljoin(url, location)) if location else None
@@ -318,7 +318,7 @@ def _has_hashed_names(folder: str) -> bool:
     return False
 
 
-def _new_path(target: Target) -> ClientPath:
+def _new_path(target: ClientTarget) -> ClientPath:
     """Return the result for a target before anything was tried."""
     endpoint = target.endpoint
     return ClientPath(
@@ -333,7 +333,7 @@ def _new_path(target: Target) -> ClientPath:
     )
 
 
-def _is_blocked(target: Target) -> bool:
+def _is_blocked(target: ClientTarget) -> bool:
     """Tell whether the doctor has the greeting of an address only through SSH, which clients cannot use."""
     tunnels = current_tunnels()
     return tunnels is not None and tunnels.is_blocked(target.endpoint.host, target.endpoint.port)

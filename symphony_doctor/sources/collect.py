@@ -12,7 +12,7 @@ from symphony_doctor.errors import UsageError
 from symphony_doctor.formats.endpoints import parse_endpoint
 from symphony_doctor.formats.nats.addresses import DEFAULT_CLIENT_PORT, route_address
 from symphony_doctor.formats.secrets import find as secret_values
-from symphony_doctor.model.client_path import Endpoint
+from symphony_doctor.model.client_path import ClientEndpoint
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
 from symphony_doctor.model.identity import Located, Token
 from symphony_doctor.model.kubernetes import Pod
@@ -49,7 +49,7 @@ from symphony_doctor.sources.observation import (
     ServerAnswers,
 )
 from symphony_doctor.sources.pacing import Pacer
-from symphony_doctor.sources.reading import Reading
+from symphony_doctor.sources.reading import QueryContext
 from symphony_doctor.sources.remote.container_host import ContainerHost
 from symphony_doctor.sources.remote.host import SshHost
 from symphony_doctor.sources.request import Request
@@ -143,7 +143,7 @@ class _Collector:
         files = _with_pods(files, await pods_task)
         file_systems = {node.place: self._hosts.files(node) for node in self.nodes}
         # add the stores that a log names but nats.config does not, because the streams may be there
-        files = await store_state.with_unused(files, file_systems, extended_request.deadline())
+        files = await store_state.with_unused_stores(files, file_systems, extended_request.deadline())
         other_inputs: list[Observation] = [*given_logs, *balancers, *_credential_claims(request)]
         other_inputs += await _read_backups(request)
 
@@ -239,7 +239,7 @@ class _Collector:
         if request.uses_seeds:
             signers = await find_signers(files, file_systems, extended_request.deadline())
         # this bundles the decoders, caches and options that all queries of the sample share
-        reading = Reading(
+        reading = QueryContext(
             token=self._read_token,
             stream_config=self._read_config,
             fingerprint=self._fingerprint,
@@ -306,7 +306,7 @@ async def _query_servers(
     files: list[NodeFiles],
     nodes: tuple[NodeDirectory, ...],
     hosts: NodeHosts,
-    reading: Reading,
+    reading: QueryContext,
     signers: Signers,
 ) -> list[Observation]:
     """Run all network queries: through port forwarding if a node is a Kubernetes pod, else at the nodes' addresses."""
@@ -408,7 +408,7 @@ async def _with_store_states(
         deadline,
         read_config,
         is_stopped=store_state.has_no_leader(responses),
-        unloaded=store_state.unloaded_in(responses),
+        unloaded=store_state.find_unloaded_streams(responses),
         is_changing=is_any_server_running,
     )
     # this shows the progress, and returns the result of its last argument after an interrupt
@@ -459,7 +459,7 @@ def server_address(text: str, option: str = "--server") -> Address:
     return Address(host, port)
 
 
-def public_address(text: str, option: str = "--url") -> Endpoint:
+def public_address(text: str, option: str = "--url") -> ClientEndpoint:
     """Parse a public address of the cluster. Raises ``UsageError``."""
     endpoint = parse_endpoint(text)
     if endpoint is None:

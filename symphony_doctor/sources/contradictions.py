@@ -14,7 +14,7 @@ from typing import Final, TypeAlias
 from msgspec import Struct
 from msgspec.structs import replace
 
-from symphony_doctor.model.evidence import Missing, Reason, Seen, State
+from symphony_doctor.model.evidence import EvidenceState, Missing, Reason, Seen
 from symphony_doctor.model.lookup import by_key
 from symphony_doctor.sources.observation import NodeFiles, Observation, RouteProbe, ServerAnswers
 
@@ -73,7 +73,7 @@ def contradictions(observations: Iterable[Observation]) -> Contradictions:
 
 def _has_timed_out(answers: ServerAnswers) -> bool:
     """Tell whether the request for a server's general state has timed out."""
-    return isinstance(answers.server, Missing) and answers.server.state is State.TIMED_OUT
+    return isinstance(answers.server, Missing) and answers.server.state is EvidenceState.TIMED_OUT
 
 
 def _ids_by_name(servers: Iterable[ServerAnswers]) -> dict[str, str]:

@@ -17,7 +17,7 @@ from symphony_doctor.sources.advertised import KnownGreeting, greet_advertised
 from symphony_doctor.sources.connecting import open_connection
 from symphony_doctor.sources.deadline import Deadline, connection_failure, describe_connection_error
 from symphony_doctor.sources.http_client import NotHttpError, get
-from symphony_doctor.sources.nats.finder import brief
+from symphony_doctor.sources.nats.finder import timeout_for_guess
 from symphony_doctor.sources.observation import Address
 
 ENDPOINTS = ("/api/v1/ping", "/api/v1/health", "/api/v1/ready")
@@ -89,7 +89,7 @@ async def ask_peer(
     address: Address, fingerprint: Fingerprint, deadline: Deadline, known: KnownGreeting
 ) -> Seen[Ui] | None:
     """Ask a port that is only probably a peer's UI port. Return nothing unless a healthy instance responds."""
-    ui = await ask(address, fingerprint, deadline, known, connect_seconds=brief(deadline.seconds))
+    ui = await ask(address, fingerprint, deadline, known, connect_seconds=timeout_for_guess(deadline.seconds))
     if isinstance(ui, Seen) and ui.value.version and all(answer.ok for answer in ui.value.answers):
         return ui
     return None

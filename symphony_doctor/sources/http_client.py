@@ -15,7 +15,7 @@ REDIRECTS: Final = frozenset({301, 302, 303, 307, 308})
 MAX_REDIRECTS: Final = 3
 
 
-class Response(Struct, frozen=True):
+class HttpResponse(Struct, frozen=True):
     """An HTTP response. Header names are in lower case."""
 
     status: int
@@ -29,7 +29,7 @@ class NotHttpError(OSError):
 
 async def get(
     host: str, port: int, path: str, deadline: Deadline, *, most: int = 0, tls: ssl.SSLContext | None = None
-) -> Response:
+) -> HttpResponse:
     """Send a GET, and return the response with up to ``most`` bytes of its body.
 
     The standard library's client blocks, so it runs in a thread. If the address may need an SSH tunnel, the socket
@@ -37,7 +37,7 @@ async def get(
     """
     import http.client  # noqa: PLC0415 - only where a port is asked: start-up time
 
-    def request(tunnel_socket: socket.socket | None) -> Response:
+    def request(tunnel_socket: socket.socket | None) -> HttpResponse:
         """Send the request and read the response, over ``tunnel_socket`` if there is one. This blocks."""
         seconds = max(0.1, deadline.remaining)
         if tls is None:
@@ -54,7 +54,7 @@ async def get(
             connection.request("GET", path, headers={"Accept": "application/json", "User-Agent": "symphony-doctor"})
             with connection.getresponse() as response:
                 headers = {name.lower(): value for name, value in response.getheaders()}
-                return Response(response.status, headers, response.read(most))
+                return HttpResponse(response.status, headers, response.read(most))
 
     async with asyncio.timeout(deadline.remaining):
         tunnel_socket = await connect_socket(host, port)

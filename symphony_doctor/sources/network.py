@@ -28,7 +28,7 @@ from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.discovery.container import AddressMap
 from symphony_doctor.sources.nats import info
 from symphony_doctor.sources.nats.credentials import Credentials
-from symphony_doctor.sources.nats.finder import ServerFinder, brief
+from symphony_doctor.sources.nats.finder import ServerFinder, timeout_for_guess
 from symphony_doctor.sources.nats.greetings import Greetings, unreachable_address
 from symphony_doctor.sources.nats.own_users import LIFETIME, Signers
 from symphony_doctor.sources.node_addresses import (
@@ -48,7 +48,7 @@ from symphony_doctor.sources.observation import (
     UiAnswers,
     WalkedPaths,
 )
-from symphony_doctor.sources.reading import Reading
+from symphony_doctor.sources.reading import QueryContext
 from symphony_doctor.sources.remote.host import parse
 from symphony_doctor.sources.request import Request
 from symphony_doctor.sources.task_group import TaskGroup
@@ -61,7 +61,7 @@ _ROUTE_WAIT_SECONDS = 0.5
 
 
 async def query_network(
-    request: Request, files: Sequence[NodeFiles], outside: AddressMap, reading: Reading, signers: Signers
+    request: Request, files: Sequence[NodeFiles], outside: AddressMap, reading: QueryContext, signers: Signers
 ) -> list[Observation]:
     """Query the addresses in the request and in the nodes' files, and those that the responses reveal."""
     async with TaskGroup() as queries, TaskGroup() as greetings:
@@ -133,7 +133,7 @@ class _Network:
         request: Request,
         files: Sequence[NodeFiles],
         address_map: AddressMap,
-        reading: Reading,
+        reading: QueryContext,
     ) -> None:
         """Derive the TLS settings and the routes from the nodes' ``files``. No query starts yet.
 
@@ -200,7 +200,7 @@ class _Network:
         """Read the certificates of the nodes' WebSocket and UI ports, at the hosts of their client ports."""
         host_by_directory = {address.directory: address.host for address in clients if address.directory is not None}
         websocket_ports = ports.websockets_of_files(self._files, host_by_directory, self._address_map)
-        ui_ports = ports.interfaces(self._files, host_by_directory, self._address_map)
+        ui_ports = ports.ui_ports_of_files(self._files, host_by_directory, self._address_map)
         for port in (*websocket_ports, *ui_ports):
             self._start_certificate_query(port)
 
@@ -212,7 +212,7 @@ class _Network:
         request = self._request
         if request.outline is None or not request.walks_paths:
             return
-        from symphony_doctor.sources.client_paths import Walker  # noqa: PLC0415 - not for --offline: start-up time
+        from symphony_doctor.sources.client_paths import ClientPathTester  # noqa: PLC0415 - not for --offline: start-up time
         from symphony_doctor.sources.host.proxy_processes import served_here  # noqa: PLC0415
         from symphony_doctor.sources.path_targets import find_targets  # noqa: PLC0415
 
@@ -220,7 +220,7 @@ class _Network:
         cluster = request.outline([*self._files, *self.observations])
         local_balancers = served_here(items_of(cluster.load_balancers))
         targets = find_targets(cluster, request.urls, self._address_map, local_balancers)
-        walker = Walker(cluster, self._tls, self._accepted_user(), request.seconds)
+        walker = ClientPathTester(cluster, self._tls, self._accepted_user(), request.seconds)
         server_ids = {answers.server_id for answers in self.observations if isinstance(answers, ServerAnswers)}
 
         async def walk() -> WalkedPaths:
@@ -244,12 +244,12 @@ class _Network:
     def _deadline(self) -> Deadline:
         return Deadline.after(self._request.seconds)
 
-    def _start_certificate_query(self, port: ports.Asked) -> None:
+    def _start_certificate_query(self, port: ports.CertificatePort) -> None:
         # several nodes may be configured with the same UI port, and each needs a result
         key = (port.kind, port.host, port.port, port.directory if port.kind is Port.UI else None)
         self._tasks.begin(key, self._read_certificate(port))
 
-    async def _read_certificate(self, port: ports.Asked) -> None:
+    async def _read_certificate(self, port: ports.CertificatePort) -> None:
         read = partial(ports.certificate_of, port, self._deadline())
         activity = f"reading the certificate of {format_address(port.host, port.port)}"
         probe = await self._with_progress("ports", activity, self._request.seconds, read, lambda _: None)
@@ -269,7 +269,7 @@ class _Network:
             self.observations.append(RouteProbe(address, reachable_at))
             return None
         # a host that has already cost one timeout gets only a short one
-        seconds = brief(self._request.seconds) if self._has_timed_out(host) else self._request.seconds
+        seconds = timeout_for_guess(self._request.seconds) if self._has_timed_out(host) else self._request.seconds
         is_plain = is_plain or self._has_plain_routes
         greet = partial(info.greet_route, *reachable_at, Deadline.after(seconds), is_plain=is_plain)
 
@@ -319,7 +319,7 @@ class _Network:
         # if this route is being probed already, that task is reused
         probe = self._tasks.begin(("route", (host, port)), self._probe_route(host, port))
         guessed_ports = _client_port_of_first(self._configs)
-        done, _ = await asyncio.wait({probe}, timeout=brief(self._request.seconds))
+        done, _ = await asyncio.wait({probe}, timeout=timeout_for_guess(self._request.seconds))
         has_greeted = bool(done) and probe.result() is not None
         if not has_greeted and host not in LOOPBACK_HOSTS:
             # a firewall may block the route port alone, so try the guess after this short wait already

@@ -208,7 +208,7 @@ def route_addresses(files: Iterable[NodeFiles], outside: AddressMap) -> tuple[tu
     """Return the addresses of all routes, except the loopback addresses of remote nodes."""
     addresses = []
     for node in files:
-        reachable = [route for route in _routes(node) if not outside.is_for_itself(node.directory, route.host)]
+        reachable = [route for route in _routes(node) if not outside.is_remote_loopback(node.directory, route.host)]
         addresses += [(route.host, route.port) for route in reachable]
     return tuple(dict.fromkeys(addresses))
 

@@ -15,7 +15,7 @@ from symphony_doctor.model.certificate import Certificate, PortCertificate
 from symphony_doctor.model.client_path import ClientPath
 from symphony_doctor.model.configuration import NatsConfig, SymphonyConfig
 from symphony_doctor.model.effective import configured_system_account
-from symphony_doctor.model.evidence import NOT_ASKED, Evidence, Missing, Reason, Seen, State
+from symphony_doctor.model.evidence import NOT_ASKED, Evidence, EvidenceState, Missing, Reason, Seen
 from symphony_doctor.model.identity import Located, Token
 from symphony_doctor.model.instance import Instance
 from symphony_doctor.model.jetstream import JetStream, MetaGroup, Store, StreamDirectory, StreamListing
@@ -163,7 +163,9 @@ class ServerAnswers(Struct, frozen=True):
     @property
     def is_silent_on_routes(self) -> bool:
         """Tell whether the server was queried through a route and timed out."""
-        return bool(self.routed_as) and isinstance(self.server, Missing) and self.server.state is State.TIMED_OUT
+        return (
+            bool(self.routed_as) and isinstance(self.server, Missing) and self.server.state is EvidenceState.TIMED_OUT
+        )
 
     @property
     def is_given(self) -> bool:
@@ -183,7 +185,7 @@ class ServerAnswers(Struct, frozen=True):
     @property
     def is_unanswered(self) -> bool:
         """Tell whether the server is unreachable, or NATS reported no responders for it."""
-        return isinstance(self.server, Missing) and self.server.state is State.UNREACHABLE
+        return isinstance(self.server, Missing) and self.server.state is EvidenceState.UNREACHABLE
 
 
 class RouteProbe(Struct, frozen=True):

@@ -12,10 +12,10 @@ from msgspec.structs import replace
 from symphony_doctor.formats.endpoints import parse_endpoint
 from symphony_doctor.formats.host_port import host_port
 from symphony_doctor.model.certificate import Port
-from symphony_doctor.model.client_path import Endpoint, PathSource, Protocol
+from symphony_doctor.model.client_path import ClientEndpoint, PathSource, Protocol
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.configuration import NatsConfig
-from symphony_doctor.model.evidence import Missing, Reason, Seen, State
+from symphony_doctor.model.evidence import EvidenceState, Missing, Reason, Seen
 from symphony_doctor.model.listeners import ALL_INTERFACES, LOOPBACK_HOSTS
 from symphony_doctor.model.load_balancer import Balancing, Forwarding, Layer, ProxyListener, Service
 from symphony_doctor.model.lookup import route_addresses
@@ -30,20 +30,20 @@ _PROTOCOLS: Final = {Service.UI: Protocol.HTTP, Service.WEBSOCKET: Protocol.WEBS
 _WEB_PORTS: Final = frozenset({80, 443})
 
 
-class Target(Struct, frozen=True):
+class ClientTarget(Struct, frozen=True):
     """An address to connect to.
 
     ``address`` is the host to connect to in place of the endpoint's name. ``page`` is the address of the page whose
-    browser connects; ``None`` if unknown. ``obstacle`` is the reason why it cannot be tried from here.
+    browser connects; ``None`` if unknown. ``blocker`` is the reason why it cannot be tried from here.
     """
 
     source: PathSource
-    endpoint: Endpoint
+    endpoint: ClientEndpoint
     address: str = ""
-    page: Endpoint | None = None
+    page: ClientEndpoint | None = None
     node: str = ""
     file: str = ""
-    obstacle: Missing | None = None
+    blocker: Missing | None = None
 
 
 class _Frontend(NamedTuple):
@@ -55,8 +55,8 @@ class _Frontend(NamedTuple):
 
 
 def find_targets(
-    cluster: Cluster, urls: Sequence[Endpoint], outside: AddressMap, served_here: Container[str]
-) -> list[Target]:
+    cluster: Cluster, urls: Sequence[ClientEndpoint], outside: AddressMap, served_here: Container[str]
+) -> list[ClientTarget]:
     """Return all addresses to test: the public ones, the WebSocket ports of the nodes, and the advertised ones.
 
     ``urls`` are the public addresses that the user gave. ``served_here`` are the files of the load balancers that run
@@ -73,7 +73,7 @@ def find_targets(
     return [*public, *filter(None, websockets), *_advertised_targets(cluster, outside)]
 
 
-def _ui_pages(urls: Sequence[Endpoint], balancer_targets: Sequence[Target]) -> list[Endpoint]:
+def _ui_pages(urls: Sequence[ClientEndpoint], balancer_targets: Sequence[ClientTarget]) -> list[ClientEndpoint]:
     """Return the addresses at which users open the UI: the given ones, else the load balancers' HTTPS listeners."""
     given_pages = [url for url in urls if url.protocol is Protocol.HTTP]
     if given_pages:
@@ -86,24 +86,26 @@ def _ui_pages(urls: Sequence[Endpoint], balancer_targets: Sequence[Target]) -> l
     ]
 
 
-def _public_targets(urls: Sequence[Endpoint], balancer_targets: Sequence[Target]) -> list[Target]:
+def _public_targets(urls: Sequence[ClientEndpoint], balancer_targets: Sequence[ClientTarget]) -> list[ClientTarget]:
     """Return the given addresses and those of the load balancers, each endpoint once.
 
     Unless the user gave a WebSocket address, add the usual one beside each given UI address.
     """
-    given_targets = [Target(PathSource.GIVEN, _with_ready_path(url)) for url in urls]
-    by_endpoint: dict[Endpoint, Target] = {}
+    given_targets = [ClientTarget(PathSource.GIVEN, _with_ready_path(url)) for url in urls]
+    by_endpoint: dict[ClientEndpoint, ClientTarget] = {}
     for target in (*given_targets, *balancer_targets):
         # a given address stays a given one, and gains the name of the file that has it too
         first = by_endpoint.get(target.endpoint, target)
         by_endpoint[target.endpoint] = replace(first, file=target.file)
     if not any(url.protocol is Protocol.WEBSOCKET for url in urls):
         for websocket in _usual_websockets(urls, balancer_targets):
-            by_endpoint.setdefault(websocket, Target(PathSource.USUAL, websocket))
+            by_endpoint.setdefault(websocket, ClientTarget(PathSource.USUAL, websocket))
     return list(by_endpoint.values())
 
 
-def _usual_websockets(urls: Sequence[Endpoint], balancer_targets: Sequence[Target]) -> Iterator[Endpoint]:
+def _usual_websockets(
+    urls: Sequence[ClientEndpoint], balancer_targets: Sequence[ClientTarget]
+) -> Iterator[ClientEndpoint]:
     """Yield the address at which the WebSocket usually is, for each UI address among ``urls``.
 
     If a load balancer is known to forward WebSockets at a certain path, the address gets that path.
@@ -118,17 +120,17 @@ def _usual_websockets(urls: Sequence[Endpoint], balancer_targets: Sequence[Targe
             yield websocket
 
 
-def _with_ready_path(endpoint: Endpoint) -> Endpoint:
+def _with_ready_path(endpoint: ClientEndpoint) -> ClientEndpoint:
     """Return the readiness endpoint below a UI address. Any other address stays as it is."""
     is_base = endpoint.protocol is Protocol.HTTP and not endpoint.path.endswith(READY)
     return replace(endpoint, path=endpoint.path + READY) if is_base else endpoint
 
 
-def _has_name(target: Target) -> bool:
-    return target.endpoint.host != target.address and target.obstacle is None
+def _has_name(target: ClientTarget) -> bool:
+    return target.endpoint.host != target.address and target.blocker is None
 
 
-def _page_of(target: Target, pages: Sequence[Endpoint]) -> Endpoint | None:
+def _page_of(target: ClientTarget, pages: Sequence[ClientEndpoint]) -> ClientEndpoint | None:
     """Return the UI page that opens a WebSocket target, preferably one on the same host.
 
     Return ``None`` for other targets, and if the page is unknown: the server would refuse and log a wrong guess.
@@ -143,7 +145,9 @@ def _page_of(target: Target, pages: Sequence[Endpoint]) -> Endpoint | None:
     return endpoint if target.source is PathSource.GIVEN and shares_address_with_page else None
 
 
-def _balancer_targets(cluster: Cluster, urls: Sequence[Endpoint], served_here: Container[str]) -> Iterator[Target]:
+def _balancer_targets(
+    cluster: Cluster, urls: Sequence[ClientEndpoint], served_here: Container[str]
+) -> Iterator[ClientTarget]:
     """Yield one address of each load balancer for each service that it forwards."""
     if not isinstance(cluster.load_balancers, Seen):
         return
@@ -164,8 +168,8 @@ def _frontends(balancing: Balancing) -> Iterator[_Frontend]:
 
 
 def _best_targets(
-    cluster: Cluster, frontends: Sequence[_Frontend], urls: Sequence[Endpoint], *, is_here: bool
-) -> Iterator[Target]:
+    cluster: Cluster, frontends: Sequence[_Frontend], urls: Sequence[ClientEndpoint], *, is_here: bool
+) -> Iterator[ClientTarget]:
     """Yield the best address of one load balancer for each service. It runs on this machine if ``is_here``.
 
     Prefer an address that can be tested from here, then one with TLS, then one with a host name.
@@ -188,8 +192,8 @@ def _best_targets(
     for service in Service:
         of_service = (frontend for frontend in effective_frontends if frontend.service is service)
         targets = [_frontend_target(cluster, frontend, machine_names, is_here=is_here) for frontend in of_service]
-        # an obstacle is a reason why the address cannot be tested. Among equals, `min` keeps the preferred order
-        best = min(filter(None, targets), key=lambda target: target.obstacle is not None, default=None)
+        # an blocker is a reason why the address cannot be tested. Among equals, `min` keeps the preferred order
+        best = min(filter(None, targets), key=lambda target: target.blocker is not None, default=None)
         if best is not None:
             yield best
 
@@ -211,7 +215,7 @@ def _usable_names(listener: ProxyListener, *, is_here: bool) -> list[str]:
 
 def _frontend_target(
     cluster: Cluster, frontend: _Frontend, machine_names: Sequence[str], *, is_here: bool
-) -> Target | None:
+) -> ClientTarget | None:
     """Return the address at which clients use a load balancer's listener; ``None`` if its file does not show that.
 
     ``is_here`` means that the load balancer runs on this machine. Otherwise, a listener without a name or on loopback
@@ -232,14 +236,14 @@ def _frontend_target(
         return None
 
     has_tls = listener.tls or _shows_tls_of_nodes(cluster, frontend)
-    endpoint = Endpoint(_PROTOCOLS[service], name, listener.port, has_tls, path)
+    endpoint = ClientEndpoint(_PROTOCOLS[service], name, listener.port, has_tls, path)
     # the name does not make a valid URL
     if name and parse_endpoint(endpoint.url) is None:
         return None
     if not is_here and not _is_reachable_from_other_machines(name, address):
         why = Missing.of(Reason.NOT_GIVEN, detail="public address (--url)")
-        return Target(PathSource.PROXY_FILE, endpoint, obstacle=why)
-    return Target(PathSource.PROXY_FILE, endpoint, address)
+        return ClientTarget(PathSource.PROXY_FILE, endpoint, blocker=why)
+    return ClientTarget(PathSource.PROXY_FILE, endpoint, address)
 
 
 def _address_to_connect_to(listening_host: str, *, is_here: bool) -> str:
@@ -305,7 +309,7 @@ def _responds(node: Node) -> bool:
     """Tell whether a server has just responded. An unresponsive one must not cost a second timeout."""
     if isinstance(node.greeting, Seen):
         return True
-    return isinstance(node.server, Seen) and node.greeting.state is State.NOT_ASKED
+    return isinstance(node.server, Seen) and node.greeting.state is EvidenceState.NOT_ASKED
 
 
 def _host(address: str | None) -> str:
@@ -328,7 +332,9 @@ def _shares_loopback(node: Node, cluster: Cluster) -> bool:
     return bool(hosts) and hosts <= LOOPBACK_HOSTS
 
 
-def _websocket_target(node: Node, cluster: Cluster, outside: AddressMap, page: Endpoint | None) -> Target | None:
+def _websocket_target(
+    node: Node, cluster: Cluster, outside: AddressMap, page: ClientEndpoint | None
+) -> ClientTarget | None:
     """Return the WebSocket port of a node as a target; ``None`` if it has none that this machine can reach.
 
     The port is the one that the running server reports. Without such a report, it is the one in nats.config.
@@ -350,8 +356,8 @@ def _websocket_target(node: Node, cluster: Cluster, outside: AddressMap, page: E
     reachable_at = outside.place(node.directory, host, port)
     if reachable_at is None or port <= 0:
         return None
-    endpoint = Endpoint(Protocol.WEBSOCKET, *reachable_at, _has_websocket_tls(node))
-    return Target(PathSource.NODE, endpoint, page=page, node=node.name)
+    endpoint = ClientEndpoint(Protocol.WEBSOCKET, *reachable_at, _has_websocket_tls(node))
+    return ClientTarget(PathSource.NODE, endpoint, page=page, node=node.name)
 
 
 def _websocket_host(node: Node, cluster: Cluster, outside: AddressMap, bound_host: str) -> str | None:
@@ -372,7 +378,7 @@ def _websocket_host(node: Node, cluster: Cluster, outside: AddressMap, bound_hos
     return None
 
 
-def _advertised_targets(cluster: Cluster, outside: AddressMap) -> Iterator[Target]:
+def _advertised_targets(cluster: Cluster, outside: AddressMap) -> Iterator[ClientTarget]:
     """Yield the addresses that servers advertise to clients, each with the node that owns it, if that is known.
 
     The address of a node that does not respond is omitted, so that it costs no second timeout. A loopback address of
@@ -386,9 +392,9 @@ def _advertised_targets(cluster: Cluster, outside: AddressMap) -> Iterator[Targe
             refusal = None
             if is_loopback and not _shares_loopback(node, cluster):
                 refusal = Missing.of(Reason.NOT_READ, endpoint.url, "is an address of another machine's loopback")
-            yield Target(PathSource.ADVERTISED, endpoint, node=node.name, obstacle=refusal)
+            yield ClientTarget(PathSource.ADVERTISED, endpoint, node=node.name, blocker=refusal)
         if not owners and may_try_without_owner and not is_loopback:
-            yield Target(PathSource.ADVERTISED, endpoint)
+            yield ClientTarget(PathSource.ADVERTISED, endpoint)
 
 
 def _may_try_unassigned_addresses(cluster: Cluster, outside: AddressMap) -> bool:
@@ -401,7 +407,7 @@ def _may_try_unassigned_addresses(cluster: Cluster, outside: AddressMap) -> bool
     return all(map(_responds, cluster.nodes)) and not has_container_network
 
 
-def _advertised_endpoints(cluster: Cluster) -> list[Endpoint]:
+def _advertised_endpoints(cluster: Cluster) -> list[ClientEndpoint]:
     """Return the valid client addresses in the greetings of all nodes, each once."""
     endpoints = []
     for node in cluster.nodes:
@@ -410,7 +416,7 @@ def _advertised_endpoints(cluster: Cluster) -> list[Endpoint]:
     return list(dict.fromkeys(filter(None, endpoints)))
 
 
-def _only_address(node: Node) -> Endpoint | None:
+def _only_address(node: Node) -> ClientEndpoint | None:
     """Return the one client address that a node's server advertises for itself.
 
     Return ``None`` if that is unknown, or if the server listens on all interfaces and so advertises several.
@@ -419,7 +425,7 @@ def _only_address(node: Node) -> Endpoint | None:
         # VARZ has client_advertise in place of the address that the server listens on
         host = node.server.value.client_host
         port = node.server.value.client_port
-        return None if host in ALL_INTERFACES else Endpoint(Protocol.NATS, host.lower(), port)
+        return None if host in ALL_INTERFACES else ClientEndpoint(Protocol.NATS, host.lower(), port)
     # without VARZ, nats.config shows whether there is only one address, and the greeting shows which
     if isinstance(node.greeting, Missing) or isinstance(node.nats_config, Missing):
         return None

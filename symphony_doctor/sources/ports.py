@@ -9,7 +9,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from symphony_doctor.model.certificate import Certificate, Port, PortCertificate
-from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen, State
+from symphony_doctor.model.evidence import Evidence, EvidenceState, Missing, Reason, Seen
 from symphony_doctor.model.names import format_address
 from symphony_doctor.sources.deadline import Deadline, connection_failure
 from symphony_doctor.sources.discovery.container import AddressMap
@@ -18,7 +18,7 @@ from symphony_doctor.sources.nats.tls import certificate_at
 from symphony_doctor.sources.observation import NodeFiles, PortProbe, ServerAnswers
 
 
-class Asked(Struct, frozen=True):
+class CertificatePort(Struct, frozen=True):
     """A port whose certificate is needed. ``directory`` or ``server_id`` identifies the node."""
 
     host: str
@@ -28,7 +28,7 @@ class Asked(Struct, frozen=True):
     server_id: str | None = None
 
 
-async def certificate_of(asked: Asked, deadline: Deadline) -> PortProbe:
+async def certificate_of(asked: CertificatePort, deadline: Deadline) -> PortProbe:
     """Read the certificate of a port."""
     where = format_address(asked.host, asked.port)
     certificate: Evidence[Certificate]
@@ -37,7 +37,9 @@ async def certificate_of(asked: Asked, deadline: Deadline) -> PortProbe:
     return PortProbe(PortCertificate(asked.kind, where, certificate), asked.directory, asked.server_id)
 
 
-def websockets_of_files(files: Iterable[NodeFiles], hosts: Mapping[str, str], outside: AddressMap) -> Iterator[Asked]:
+def websockets_of_files(
+    files: Iterable[NodeFiles], hosts: Mapping[str, str], outside: AddressMap
+) -> Iterator[CertificatePort]:
     """Yield the WebSocket ports with TLS in each nats.config. ``hosts`` has the client host by node directory."""
     for node in files:
         config = node.nats_config.value if isinstance(node.nats_config, Seen) else None
@@ -46,10 +48,10 @@ def websockets_of_files(files: Iterable[NodeFiles], hosts: Mapping[str, str], ou
         host = config.websocket.host or hosts.get(node.directory)
         reachable_at = outside.place(node.directory, host, config.websocket.port)
         if reachable_at is not None:
-            yield Asked(*reachable_at, Port.WEBSOCKET, node.directory)
+            yield CertificatePort(*reachable_at, Port.WEBSOCKET, node.directory)
 
 
-def websocket_of_server(answers: ServerAnswers, outside: AddressMap) -> Asked | None:
+def websocket_of_server(answers: ServerAnswers, outside: AddressMap) -> CertificatePort | None:
     """Return the WebSocket port of a server, if its VARZ reports TLS there."""
     server = answers.server.value if isinstance(answers.server, Seen) else None
     listener = server.listener(Port.WEBSOCKET) if server else None
@@ -58,17 +60,21 @@ def websocket_of_server(answers: ServerAnswers, outside: AddressMap) -> Asked | 
     is_on_all_interfaces = listener.host in {"", "0.0.0.0", "::"}  # noqa: S104 - what a server reports
     host = answers.address.rpartition(":")[0].strip("[]") if is_on_all_interfaces else listener.host
     reachable_at = outside.place(answers.directory, host or None, listener.number)
-    return Asked(*reachable_at, Port.WEBSOCKET, server_id=server.server_id) if reachable_at is not None else None
+    return (
+        CertificatePort(*reachable_at, Port.WEBSOCKET, server_id=server.server_id) if reachable_at is not None else None
+    )
 
 
-def interfaces(files: Iterable[NodeFiles], hosts: Mapping[str, str], outside: AddressMap) -> Iterator[Asked]:
+def ui_ports_of_files(
+    files: Iterable[NodeFiles], hosts: Mapping[str, str], outside: AddressMap
+) -> Iterator[CertificatePort]:
     """Yield the UI ports, which are on the same hosts as the client ports."""
     for node in files:
         config = node.symphony_config.value if isinstance(node.symphony_config, Seen) else None
         if config is not None and config.ui_port and node.directory in hosts:
             reachable_at = outside.place(node.directory, hosts[node.directory], config.ui_port)
             if reachable_at is not None:
-                yield Asked(*reachable_at, Port.UI, node.directory)
+                yield CertificatePort(*reachable_at, Port.UI, node.directory)
 
 
 async def _rule_out_tls(host: str, port: int, deadline: Deadline) -> Missing | None:
@@ -83,7 +89,7 @@ async def _rule_out_tls(host: str, port: int, deadline: Deadline) -> Missing | N
         return None
     except ConnectionRefusedError:
         # a UI that is down is not a certificate problem
-        return replace(Missing.of(Reason.REFUSED, where), state=State.ABSENT)
+        return replace(Missing.of(Reason.REFUSED, where), state=EvidenceState.ABSENT)
     except (OSError, UnicodeError, OverflowError) as error:
         return connection_failure(error, where)
     # a port with TLS answers plain HTTP with 400, with an alert, or not at all

@@ -20,7 +20,7 @@ _CANCEL_SECONDS: Final = 0.3
 INTERRUPTED: Final = Missing.of(Reason.INTERRUPTED)
 
 
-class Progress:
+class CollectionProgress:
     """A receiver of progress events from any thread. Its methods must not block. This base class ignores them."""
 
     def begins(self, who: str, what: str, seconds: float = 0.0) -> None:
@@ -36,13 +36,13 @@ class Progress:
         """Report an early result: a server with its routes, or why an address cannot be queried."""
 
 
-NO_PROGRESS: Final = Progress()
+NO_PROGRESS: Final = CollectionProgress()
 
 
 class ProgressControl(Struct, frozen=True):
     """Report to ``progress``, and cancel pending work once ``stop`` is set."""
 
-    progress: Progress = NO_PROGRESS
+    progress: CollectionProgress = NO_PROGRESS
     stop: asyncio.Event | None = None
 
     @property
@@ -51,7 +51,7 @@ class ProgressControl(Struct, frozen=True):
         return self.stop is not None and self.stop.is_set()
 
     @contextmanager
-    def telling(self, who: str, what: str, seconds: float = 0.0) -> Iterator[None]:
+    def reporting_activity(self, who: str, what: str, seconds: float = 0.0) -> Iterator[None]:
         """Report an activity for the duration of the block."""
         self.progress.begins(who, what, seconds)
         try:
@@ -77,7 +77,7 @@ class ProgressControl(Struct, frozen=True):
         if self.is_over:
             return instead(INTERRUPTED)
         # the activity is displayed during this block
-        with self.telling(who, what, seconds):
+        with self.reporting_activity(who, what, seconds):
             # without a stop event, the work cannot be interrupted
             if self.stop is None:
                 return await work()

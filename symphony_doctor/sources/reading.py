@@ -17,7 +17,7 @@ from symphony_doctor.sources.pacing import Pacer
 from symphony_doctor.sources.progress import ProgressControl
 
 
-class Reading(Struct, frozen=True):
+class QueryContext(Struct, frozen=True):
     """The decoders and the state that all server queries of one sample share.
 
     ``token`` decodes JWTs, ``stream_config`` decodes stream configurations, and ``fingerprint`` replaces a secret.

@@ -7,14 +7,14 @@ from pathlib import Path
 
 from msgspec import Struct, field
 
-from symphony_doctor.model.client_path import Endpoint
+from symphony_doctor.model.client_path import ClientEndpoint
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.judging import DEFAULT_JUDGING, Judging
 from symphony_doctor.model.log import Log
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.files.file_system import LogFiles
 from symphony_doctor.sources.logs.files import LogFile
-from symphony_doctor.sources.logs.limits import ReadLog, SlowLog
+from symphony_doctor.sources.logs.limits import LogReadResult, SlowLog
 from symphony_doctor.sources.nats.credentials import Credentials, Tls
 from symphony_doctor.sources.nats.profiles import Profiles
 from symphony_doctor.sources.nats.session import Session
@@ -92,7 +92,7 @@ class Request(Struct, frozen=True):
     """the first sample, while a later one is taken"""
     verification: Verification | None = None
     """``None`` for Symphony's own buckets, while they are small"""
-    urls: tuple[Endpoint, ...] = ()
+    urls: tuple[ClientEndpoint, ...] = ()
     """the public addresses of the cluster"""
     backups: Path | None = None
     """the inventory's backup directory; ``None`` also if the command line selects the cluster"""
@@ -116,7 +116,7 @@ class Request(Struct, frozen=True):
     """those of earlier samples, for a command that connects to the hosts again for each"""
     slow_logs: dict[str, SlowLog] = field(default_factory=dict)
     """the logs that were slow earlier in this command, by the place of their node"""
-    costly_logs: dict[str, ReadLog] = field(default_factory=dict)
+    costly_logs: dict[str, LogReadResult] = field(default_factory=dict)
     """the last reads of those logs that took long, by the place of their node"""
     reuses_costly_logs: bool = False
     """the caller needs only how each server has started, so a costly log is not read again while its server runs"""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Final
 
-from symphony_doctor.model.evidence import Evidence, Missing, Seen, State
+from symphony_doctor.model.evidence import Evidence, EvidenceState, Missing, Seen
 from symphony_doctor.sources.observation import NodeFiles
 
 _FIRST_RETRY: Final = 20.0
@@ -71,4 +71,4 @@ def timeout_in(files: NodeFiles) -> Missing | None:
 
 
 def _first_timeout(reasons: Iterable[Missing | None]) -> Missing | None:
-    return next((reason for reason in reasons if reason is not None and reason.state is State.TIMED_OUT), None)
+    return next((reason for reason in reasons if reason is not None and reason.state is EvidenceState.TIMED_OUT), None)

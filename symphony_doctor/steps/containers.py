@@ -109,7 +109,7 @@ class Containers:
     """The state of the nodes' containers while the steps of one remedy are turned into commands.
 
     A command depends on the steps before it: a stopped container needs a second one for access to its files, and a
-    port is forwarded only once. ``obstacle`` is the reason why one of the steps so far would lose files. All paths
+    port is forwarded only once. ``refusal`` is the reason why one of the steps so far would lose files. All paths
     are full paths.
     """
 
@@ -124,7 +124,7 @@ class Containers:
         """the nodes to whose client port a command has started a port forward"""
         self._stopped_for_access: list[str] = []
         """the failing nodes that were stopped only so that a second pod can reach their files"""
-        self.obstacle = ""
+        self.refusal = ""
 
     def control(self, name: str | None, action: str) -> tuple[Command, ...] | None:
         """Record that a step starts, stops or restarts a node, and return the ``kubectl`` commands for that ``action``.
@@ -149,7 +149,7 @@ class Containers:
             return None
         if action == "stop":
             if not pod.files_manifest:
-                self.obstacle = f"pod {pod.name} has no persistent volume that a second pod can mount"
+                self.refusal = f"pod {pod.name} has no persistent volume that a second pod can mount"
             return () if was_stopped else _stop_by_hand(pod)
         if was_stopped:
             return start_pod(pod)
@@ -186,7 +186,7 @@ class Containers:
             yield from (replace(command, node=name, is_here=True) for command in commands or ())
 
     def before_change(self, name: str | None, paths: Sequence[str]) -> tuple[Command, ...]:
-        """Return the commands that must precede a change of a node's ``paths``; set ``obstacle`` if it loses files.
+        """Return the commands that must precede a change of a node's ``paths``; set ``refusal`` if it loses files.
 
         A path outside the volumes ends with its container. That loses files if the change also has a path on a volume,
         because ``mv`` deletes the files there, or if it runs in the temporary container of a stopped node.
@@ -199,7 +199,7 @@ class Containers:
         has_path_on_volume = len(outside_volumes) < len(paths)
         if outside_volumes and (has_path_on_volume or name in self._stopped):
             loss = f"{outside_volumes[0]} in {pod.name} is not on a persistent volume, so files there would be lost"
-            self.obstacle = self.obstacle or loss
+            self.refusal = self.refusal or loss
         return commands
 
     def is_mount_point(self, name: str | None, path: str) -> bool:
@@ -207,9 +207,9 @@ class Containers:
         return name in self._pods and any(mount.path == path for mount in self._pods[name].mounts)
 
     def require_changeable(self, name: str | None, paths: Iterable[str]) -> None:
-        """Set ``obstacle`` if a change of some files in a container would be impossible, or would not last."""
+        """Set ``refusal`` if a change of some files in a container would be impossible, or would not last."""
         for path in paths:
-            self.obstacle = self.obstacle or why_unchangeable(self._pods[name], path)
+            self.refusal = self.refusal or why_unchangeable(self._pods[name], path)
 
     def editors(self, name: str | None, paths: Iterable[str], change: SettingChange | None) -> Iterator[Command]:
         """Yield for each of the ``paths`` the command with which a person edits it; none for a node on a host.

@@ -21,7 +21,7 @@ _LINE: Final = lazy_pattern(r":(\d+)(?::\d+)?$")
 """The line number at the end of ``FILE:LINE`` or ``FILE:LINE:COLUMN``."""
 
 
-def located(change: SettingChange, node: Node, cluster: Cluster) -> SettingChange:
+def with_line_and_value(change: SettingChange, node: Node, cluster: Cluster) -> SettingChange:
     """Return a change of a setting, completed with the setting's line and present value in a node's files.
 
     A change that copies the setting from another node becomes one that sets that node's value. Secret and long values

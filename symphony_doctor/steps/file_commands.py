@@ -14,10 +14,10 @@ from typing import Final, TypeAlias
 from msgspec import Struct
 
 from symphony_doctor.model.restore_points import PARTIAL_SUFFIX
-from symphony_doctor.model.steps import Aside, ChangeOwner, CopyFiles
+from symphony_doctor.model.steps import BackupLocation, ChangeOwner, CopyFiles
 from symphony_doctor.scripts import printed_script, script
 
-Words: TypeAlias = tuple[str, ...]
+CommandArguments: TypeAlias = tuple[str, ...]
 """A program and its arguments."""
 
 EVERY_ENTRY: Final = (".",)
@@ -32,8 +32,8 @@ _BACKUP_NAME: Final = r"\.before-|/before-join-"
 class FileCommand(Struct, frozen=True):
     """One command in two forms. The ``executed`` one also checks the owners of links, which is too long to print."""
 
-    printed: Words
-    executed: Words
+    printed: CommandArguments
+    executed: CommandArguments
 
 
 class Call(Struct, frozen=True):
@@ -111,17 +111,17 @@ def move_existing(directory: str, target: str, parts: Sequence[str]) -> FileComm
     return script_command("move_existing", directory, target, *parts)
 
 
-def owner_arguments(path: str, step: ChangeOwner) -> Words:
+def owner_arguments(path: str, step: ChangeOwner) -> CommandArguments:
     """Return the arguments of change_owner.sh and list_owners.sh for a step, whose ``path`` is given in full."""
     return (str(step.user), path, ALL_LEVELS if step.is_tree else "0")
 
 
 def may_replace(step: CopyFiles) -> bool:
     """Tell whether a copy may take the place of a directory. A backup never replaces an earlier one."""
-    return bool(step.members) or not isinstance(step.target, Aside)
+    return bool(step.members) or not isinstance(step.target, BackupLocation)
 
 
-def kept_by_copy(target: str, members: Sequence[str], mark: str) -> str:
+def backup_path_of_copy(target: str, members: Sequence[str], mark: str) -> str:
     """Return the backup path for the ``target`` that a copy replaces. ``mark`` makes the name unique.
 
     If only some ``members`` of the target are replaced, their backup is a directory inside it.
@@ -153,7 +153,7 @@ def copy(path: str, target: str, members: Sequence[str] = (), *, kept: str, is_o
     return CopyCommands(partial, stage, (*move_target_aside, rename))
 
 
-def _copy_members(path: str, target: str, members: Words, backup_path: str) -> CopyCommands:
+def _copy_members(path: str, target: str, members: CommandArguments, backup_path: str) -> CopyCommands:
     """Return the commands that copy some ``members`` of a directory into an existing ``target``.
 
     The entries that they replace get a backup, which is named after ``backup_path``.
@@ -180,7 +180,7 @@ def _stage_by_cp(path: str, partial: str) -> tuple[Call, ...]:
     )
 
 
-def _stage_by_tar(path: str, partial: str, members: Words) -> tuple[Call, ...]:
+def _stage_by_tar(path: str, partial: str, members: CommandArguments) -> tuple[Call, ...]:
     """Return the commands that send ``members`` of a directory through tar to ``partial``, sync and verify them.
 
     The source can be on another node. Each command runs on the target's node, and its ``feed`` on that of the source.

@@ -17,7 +17,7 @@ from symphony_doctor.steps.containers import pod_of
 _ACTION: Final = "{action}"
 
 
-class Program(Enum):
+class ManagerKind(Enum):
     """The kind of a service manager."""
 
     SYSTEMD = auto()
@@ -26,13 +26,13 @@ class Program(Enum):
     OTHER = auto()
 
 
-_PROGRAMS: Final = {"systemctl": Program.SYSTEMD, "docker": Program.DOCKER, "kubectl": Program.KUBERNETES}
+_PROGRAMS: Final = {"systemctl": ManagerKind.SYSTEMD, "docker": ManagerKind.DOCKER, "kubectl": ManagerKind.KUBERNETES}
 
 
-class Manager(Struct, frozen=True):
-    """A service manager whose commands are ``BEFORE ACTION AFTER``. ``Program.OTHER`` has only a ``template``."""
+class ServiceManager(Struct, frozen=True):
+    """A service manager whose commands are ``BEFORE ACTION AFTER``. ``ManagerKind.OTHER`` has only a ``template``."""
 
-    program: Program = Program.SYSTEMD
+    program: ManagerKind = ManagerKind.SYSTEMD
     before: tuple[str, ...] = ("systemctl",)
     after: tuple[str, ...] = (DEFAULT_UNIT,)
     template: str = ""
@@ -44,25 +44,25 @@ class Manager(Struct, frozen=True):
     @property
     def unit(self) -> str:
         """Return the name of the systemd unit."""
-        return self.after[-1] if self.program is Program.SYSTEMD else DEFAULT_UNIT
+        return self.after[-1] if self.program is ManagerKind.SYSTEMD else DEFAULT_UNIT
 
     def control(self, action: str) -> Command:
         """Return the command with which this service manager starts, stops or restarts the node.
 
         For a pod that the doctor has read, ``containers`` has better commands than this.
         """
-        if self.program is Program.OTHER:
+        if self.program is ManagerKind.OTHER:
             return self._custom_command(action)
         if self.has_no_pod:
             # only its workload can start it, and the events show why it does not
             return Command((*self.before, "get", "statefulsets,pods,events"), only_reads=True)
-        if self.program is Program.KUBERNETES:
+        if self.program is ManagerKind.KUBERNETES:
             # deleting a pod restarts it, so the command is not printed for a stop
             refusal = ""
             if action == "stop":
                 refusal = "Kubernetes starts a stopped pod again. Scale its workload down instead"
             return Command((*self.before, "delete", "pod", *self.after), withheld=refusal)
-        needs_root = self.program is Program.SYSTEMD and "--user" not in self.before
+        needs_root = self.program is ManagerKind.SYSTEMD and "--user" not in self.before
         sudo = ("sudo",) if needs_root else ()
         return Command((*sudo, *self.before, action, *self.after))
 
@@ -77,14 +77,14 @@ class Manager(Struct, frozen=True):
 
     def log(self, lines: int) -> tuple[str, ...]:
         """Return the command that prints the last lines of the node's log; with 0, all of them."""
-        if self.program in {Program.DOCKER, Program.KUBERNETES}:
+        if self.program in {ManagerKind.DOCKER, ManagerKind.KUBERNETES}:
             limit = ("--tail", str(lines)) if lines else ()
             return (*self.before, "logs", *limit, *self.after)
         limit = ("-n", str(lines)) if lines else ()
         return ("sudo", "journalctl", "-u", self.unit, *limit, "--no-pager", "--all")
 
 
-def manager_of(node: Node | None, services: Mapping[str, str], nodes: Sequence[Node] = ()) -> Manager:
+def manager_of(node: Node | None, services: Mapping[str, str], nodes: Sequence[Node] = ()) -> ServiceManager:
     """Return the service manager that starts and stops a node.
 
     ``services`` has the service commands by node directory, and decides if it has this node. A bundle has none, but
@@ -100,13 +100,13 @@ def manager_of(node: Node | None, services: Mapping[str, str], nodes: Sequence[N
         return _parse_service_command(template, is_here=is_here)
     if pod is None:
         on_same_machine = [other for other in nodes if node is not None and node.shares_machine_with(other)]
-        return Manager(after=(unit_of(node, nodes, on_same_machine),))
+        return ServiceManager(after=(unit_of(node, nodes, on_same_machine),))
     if pod.namespace:
-        return Manager(Program.KUBERNETES, ("kubectl", "-n", pod.namespace), (pod.name,), is_here=True)
-    return Manager(Program.DOCKER, ("docker",), (pod.name,), is_here=True)
+        return ServiceManager(ManagerKind.KUBERNETES, ("kubectl", "-n", pod.namespace), (pod.name,), is_here=True)
+    return ServiceManager(ManagerKind.DOCKER, ("docker",), (pod.name,), is_here=True)
 
 
-def _parse_service_command(template: str, *, is_here: bool) -> Manager:
+def _parse_service_command(template: str, *, is_here: bool) -> ServiceManager:
     """Return the manager for a service command with the placeholder ``{action}``.
 
     A plain call of systemctl, docker or kubectl is split at the placeholder, so that other commands, such as the one
@@ -116,6 +116,8 @@ def _parse_service_command(template: str, *, is_here: bool) -> Manager:
     arguments = without_sudo(command.arguments)
     is_known_form = not command.withheld and _ACTION in arguments[1:-1] and arguments[0] in _PROGRAMS
     if not is_known_form:
-        return Manager(Program.OTHER, template=template, is_here=is_here)
+        return ServiceManager(ManagerKind.OTHER, template=template, is_here=is_here)
     action_index = arguments.index(_ACTION)
-    return Manager(_PROGRAMS[arguments[0]], arguments[:action_index], arguments[action_index + 1 :], is_here=is_here)
+    return ServiceManager(
+        _PROGRAMS[arguments[0]], arguments[:action_index], arguments[action_index + 1 :], is_here=is_here
+    )

@@ -8,7 +8,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from symphony_doctor.model.command import path_argument
-from symphony_doctor.model.steps import Argument, Aside, NodePath, Run
+from symphony_doctor.model.steps import Argument, BackupLocation, NodePath, Run
 from symphony_doctor.steps.file_commands import ALL_LEVELS, script_command
 
 
@@ -18,14 +18,14 @@ def change_owner_like(model: str, tree: str, parent: str = "") -> Run:
     return _run("change_owner", NodePath(model), *only_parent, NodePath(tree), ALL_LEVELS)
 
 
-def copy_if_absent(backup: Aside, store: str) -> Run:
+def copy_if_absent(backup: BackupLocation, store: str) -> Run:
     """Return the step that copies a store from its backup, unless the store exists."""
     return _run("copy_if_absent", backup, NodePath(store))
 
 
 def remove_byte_order_mark(path: str) -> Run:
     """Return the step that removes the byte order mark from a file, and keeps the old file."""
-    return _run("remove_byte_order_mark", NodePath(path), Aside(path))
+    return _run("remove_byte_order_mark", NodePath(path), BackupLocation(path))
 
 
 def remove_file(path: str) -> Run:

@@ -23,7 +23,9 @@ _PLAIN_VALUE: Final = r"[\w.:-]+"
 """A text without characters that are special to sed or to a shell, apart from the dot."""
 
 
-def in_place_of(command_line: tuple[str, ...], namespace: str, pod: str, reader: tuple[str, ...]) -> Command | None:
+def substitute_for_pod(
+    command_line: tuple[str, ...], namespace: str, pod: str, reader: tuple[str, ...]
+) -> Command | None:
     """Return a substitute for a command that was meant for a host, if a pod's image may lack its program.
 
     Return ``None`` if the command can run in the pod as it is. ``reader`` is the start of a command line that runs a

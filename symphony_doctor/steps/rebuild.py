@@ -8,7 +8,7 @@ from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.command import Operation
 from symphony_doctor.model.evidence import Missing
 from symphony_doctor.model.finding import Remedy, Risk
-from symphony_doctor.model.rebuild import Part
+from symphony_doctor.model.rebuild import RebuildPart
 from symphony_doctor.model.steps import AnyStep, DeriveConfiguration, Start, Stop, Wait
 from symphony_doctor.model.units import unit_start
 from symphony_doctor.model.words import first_few, join_names
@@ -17,9 +17,9 @@ from symphony_doctor.safety.lost_machines import is_needed_for_replacement, need
 from symphony_doctor.safety.next_start import cannot_start
 from symphony_doctor.safety.node_store import held_streams
 from symphony_doctor.safety.only_copies import OnlyCopy, lost_with
-from symphony_doctor.safety.prediction import Danger, Loss, Prediction
+from symphony_doctor.safety.prediction import Danger, PredictedLoss, Prediction
 from symphony_doctor.safety.second_copies import second_copies
-from symphony_doctor.safety.unit_faults import unit_obstacle
+from symphony_doctor.safety.unit_faults import blocking_unit_fault
 from symphony_doctor.steps.rebuild_data import data_repair, owner_repair, owners_after_stop
 from symphony_doctor.steps.rebuild_files import file_repair
 
@@ -33,11 +33,11 @@ def rebuild(cluster: Cluster, node: Node) -> Remedy | None:
     Return ``None`` if nothing needs such a repair, or if it is not safe: a person must correct the node's unit first,
     a part cannot be repaired now, the peers cannot refill the node, or its start would still lose data.
     """
-    if unit_obstacle(cluster, node):
+    if blocking_unit_fault(cluster, node):
         return None
     files = file_repair(cluster, node)
     data = data_repair(cluster, node)
-    is_refused = files.obstacle or data.obstacle
+    is_refused = files.refusal or data.refusal
     has_work = files.steps or data.steps or data.needs_start
     if is_refused or not has_work:
         return None
@@ -50,7 +50,7 @@ def rebuild(cluster: Cluster, node: Node) -> Remedy | None:
     return _rebuild_with_stop(cluster, node, files, data)
 
 
-def _rebuild_with_stop(cluster: Cluster, node: Node, files: Part, data: Part) -> Remedy:
+def _rebuild_with_stop(cluster: Cluster, node: Node, files: RebuildPart, data: RebuildPart) -> Remedy:
     """Return the remedy that stops a node, repairs its ``data`` and its configuration ``files``, and starts it.
 
     If other nodes must rejoin before this one, the start is left to the operator, with a note that names them.
@@ -97,7 +97,7 @@ def _lost_with_disk(cluster: Cluster, node: Node) -> str:
     return f"No other node has {first_few(lost, 3)}" if lost else ""
 
 
-def _title(node: Node, files: Part, data: Part) -> str:
+def _title(node: Node, files: RebuildPart, data: RebuildPart) -> str:
     """Return the title of a rebuild, which names the repaired parts. Without any, it only changes owners."""
     names = join_names([*files.names, *data.names])
     if not names:
@@ -107,7 +107,7 @@ def _title(node: Node, files: Part, data: Part) -> str:
     return f"Rebuild {names} of {node.name} from its peers{owner_clause}"
 
 
-def _start_loses_data(cluster: Cluster, node: Node, files: Part, data: Part) -> bool:
+def _start_loses_data(cluster: Cluster, node: Node, files: RebuildPart, data: RebuildPart) -> bool:
     """Tell whether the start of a node could destroy data, even after the repair of its ``files`` and its ``data``.
 
     The prediction is for the node as it is now, so the dangers that the repair removes are ignored.
@@ -127,5 +127,5 @@ def _start_loses_data(cluster: Cluster, node: Node, files: Part, data: Part) -> 
     if data.refills:
         removed_dangers |= {Danger.FILES_GONE, Danger.STORE_CHANGE, Danger.STORE_GONE}
     risks = prediction.forecast(Operation.START, (node.name,)).risks
-    are_all_removed = all(isinstance(risk, Loss) and risk.danger in removed_dangers for risk in risks)
+    are_all_removed = all(isinstance(risk, PredictedLoss) and risk.danger in removed_dangers for risk in risks)
     return not are_all_removed

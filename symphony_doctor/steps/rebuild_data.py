@@ -15,26 +15,26 @@ from symphony_doctor.model.identity import Token
 from symphony_doctor.model.keys import system_account
 from symphony_doctor.model.log import FatalReason, LogKind
 from symphony_doctor.model.lookup import items_of
-from symphony_doctor.model.rebuild import Part
+from symphony_doctor.model.rebuild import RebuildPart
 from symphony_doctor.model.shared_host import machine_of
-from symphony_doctor.model.steps import AnyStep, Aside, ChangeOwner, CopyFiles, MakeDirectory, MoveTorn, Pause
+from symphony_doctor.model.steps import AnyStep, BackupLocation, ChangeOwner, CopyFiles, MakeDirectory, MoveTorn, Pause
 from symphony_doctor.model.units import unit_start
-from symphony_doctor.safety.node_store import aside_base, denied_data
+from symphony_doctor.safety.node_store import backup_base_path, denied_data
 from symphony_doctor.safety.store_damage import META_GROUP, StoreDamage, StoreDamages
 
 _START_TOLERANCE_SECONDS: Final = 2.0
 """Seconds by which the reported start of a process can be too early."""
 
 
-def data_repair(cluster: Cluster, node: Node) -> Part:
+def data_repair(cluster: Cluster, node: Node) -> RebuildPart:
     """Return the part of a node's rebuild that repairs its data: the owners, the account JWTs, and a torn store.
 
     A node without a store needs no repair of it: it starts empty. If the other nodes cannot refill a torn store now,
-    the result has only the reason, in ``obstacle``.
+    the result has only the reason, in ``refusal``.
     """
     damage = StoreDamages(cluster).of(node)
-    if damage.obstacle:
-        return Part(obstacle=damage.obstacle)
+    if damage.refusal:
+        return RebuildPart(refusal=damage.refusal)
     account_steps = tuple(_copy_accounts(cluster, node))
     # the names are for the title of the remedy
     names = []
@@ -42,7 +42,7 @@ def data_repair(cluster: Cluster, node: Node) -> Part:
         names.append("the account JWTs")
     if damage.exists or (account_steps and _has_no_store(node)):
         names.append("the store")
-    return Part(
+    return RebuildPart(
         names=tuple(names),
         steps=(*account_steps, *_move_torn_parts(cluster, node, damage)),
         owners=_owner_changes(node),
@@ -121,7 +121,7 @@ def _move_torn_parts(cluster: Cluster, node: Node, damage: StoreDamage) -> Itera
         return
     # the logs go first: an interrupted move must not leave a log without its messages
     parts = (*_torn_raft_logs(cluster, node, damage), *_torn_message_directories(node, damage))
-    backup_path = Aside(aside_base(node, damage.store))
+    backup_path = BackupLocation(backup_base_path(node, damage.store))
     heading = "Move the torn parts of the store aside"
     yield MoveTorn(damage.store, parts, backup_path, node=node.name, heading=heading)
     if damage.streams or node.is_up:

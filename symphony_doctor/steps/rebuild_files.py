@@ -9,30 +9,30 @@ from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.container_files import describe_keys, origin_of
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.keys import system_account
-from symphony_doctor.model.rebuild import Part
+from symphony_doctor.model.rebuild import RebuildPart
 from symphony_doctor.model.shared_host import are_units_of_one_host, last_ports
-from symphony_doctor.model.steps import Aside, DeriveConfiguration, MoveTorn
+from symphony_doctor.model.steps import BackupLocation, DeriveConfiguration, MoveTorn
 from symphony_doctor.model.words import first_few, plural
 from symphony_doctor.safety.file_damage import NATS, damage_of
 from symphony_doctor.safety.next_start import cannot_start
 from symphony_doctor.safety.node_identity import (
     has_identity_conflict,
     known_store,
-    made_alone,
     own_name,
     route_plan,
+    streams_recreated_alone,
     unknown_streams,
 )
-from symphony_doctor.safety.node_store import StreamKey, aside_base, held_streams
+from symphony_doctor.safety.node_store import StreamKey, backup_base_path, held_streams
 from symphony_doctor.safety.store_damage import GROUP_NAME
 from symphony_doctor.safety.tls_nodes import tls_nodes, tls_repair_of
 
 
-def file_repair(cluster: Cluster, node: Node) -> Part:
+def file_repair(cluster: Cluster, node: Node) -> RebuildPart:
     """Return the part of a node's rebuild that derives its damaged configuration and TLS files from its peers.
 
     The part is empty if no file needs that. If the repair is not possible or not safe, it has only the reason, in
-    ``obstacle``.
+    ``refusal``.
     """
     damage = damage_of(cluster, node)
     damaged_files = tuple(damaged.file for damaged in damage)
@@ -41,21 +41,21 @@ def file_repair(cluster: Cluster, node: Node) -> Part:
     tls = tls_repair_of(cluster, node)
     # a derived nats.config may name other TLS files, which the plan then examines
     if tls.instruction and not derives_nats_config:
-        return Part(obstacle=tls.instruction)
+        return RebuildPart(refusal=tls.instruction)
     if not damage and not tls.sources:
-        return Part()
+        return RebuildPart()
 
     tls_files = tls_nodes(cluster)[node.name].files.by_setting if tls.sources else {}
     tls_paths = [tls_files[setting].path for setting in tls.sources]
     if refusal := _why_files_must_stay(cluster, node, [*damaged_files, *tls_paths]):
-        return Part(obstacle=refusal)
+        return RebuildPart(refusal=refusal)
     server_name = own_name(cluster, node)
     routes = route_plan(cluster, node)
     if server_name is None or routes is None:
-        return Part(obstacle=f"the peers of {node.name} do not show its server name and its address")
+        return RebuildPart(refusal=f"the peers of {node.name} do not show its server name and its address")
     would_still_not_start = not derives_nats_config and cannot_start(node) and not tls.sources
     if would_still_not_start:
-        return Part(obstacle=f"{node.name} cannot start with its {NATS}, and its peers do not show the right one")
+        return RebuildPart(refusal=f"{node.name} cannot start with its {NATS}, and its peers do not show the right one")
 
     derive = DeriveConfiguration(
         files=damage,
@@ -85,17 +85,17 @@ def _why_files_must_stay(cluster: Cluster, node: Node, paths: Sequence[str]) -> 
     return ""
 
 
-def _with_diverged_streams(cluster: Cluster, node: Node, derive: DeriveConfiguration) -> Part:
+def _with_diverged_streams(cluster: Cluster, node: Node, derive: DeriveConfiguration) -> RebuildPart:
     """Return the part of a rebuild with the step ``derive``, after any step for streams that the node created alone.
 
     A node without routes creates replicated streams again, with other messages under the same sequences. No server
     notices that after it has rejoined. So these streams are moved aside first, and the node copies them from its peers.
     """
-    diverged = made_alone(cluster, node)
+    diverged = streams_recreated_alone(cluster, node)
     if not diverged:
-        return Part(derive.names, (derive,))
+        return RebuildPart(derive.names, (derive,))
     if not _can_refill(cluster, node, diverged):
-        return Part(obstacle=f"too few other nodes are up with the streams that {node.name} created again")
+        return RebuildPart(refusal=f"too few other nodes are up with the streams that {node.name} created again")
     # Symphony creates its own buckets at each start, whether or not a user writes to them, so they are not a loss
     user_streams = sorted({key.name for key in diverged if key.account != cluster.symphony_account})
     loss = ""
@@ -104,7 +104,7 @@ def _with_diverged_streams(cluster: Cluster, node: Node, derive: DeriveConfigura
         loss = f"What clients wrote to {names} on {node.name} while it ran alone is only kept aside"
     # the streams go first: with the new file, an interrupted rebuild would no longer see them as made alone
     steps = (_move_aside(cluster, node, diverged), derive)
-    return Part((*derive.names, plural(len(diverged), "stream")), steps, loss=loss)
+    return RebuildPart((*derive.names, plural(len(diverged), "stream")), steps, loss=loss)
 
 
 def _user(node: Node) -> int | None:
@@ -133,7 +133,7 @@ def _move_aside(cluster: Cluster, node: Node, groups: Mapping[StreamKey, str]) -
     return MoveTorn(
         store,
         (*logs, *streams),
-        Aside(aside_base(node, store)),
+        BackupLocation(backup_base_path(node, store)),
         node=node.name,
         heading=f"Move aside the streams that {node.name} created while it ran alone. Their messages stay there",
     )

@@ -24,7 +24,7 @@ from symphony_doctor.model.stateful_sets import namespace_of, pod_name_of
 from symphony_doctor.model.steps import (
     AnyStep,
     Argument,
-    Aside,
+    BackupLocation,
     ByHand,
     ChangeOwner,
     CopyConfiguration,
@@ -51,15 +51,20 @@ from symphony_doctor.model.steps import (
 )
 from symphony_doctor.model.units import outside_process
 from symphony_doctor.safety.file_damage import is_not_set_up
-from symphony_doctor.safety.node_store import fixed_paths
+from symphony_doctor.safety.node_store import link_or_mount_paths
 from symphony_doctor.steps import file_commands, fixed_directories
 from symphony_doctor.steps.containers import Containers, pod_of
-from symphony_doctor.steps.edits import located
+from symphony_doctor.steps.edits import with_line_and_value
 from symphony_doctor.steps.file_commands import CopyCommands, FileCommand, script_command
-from symphony_doctor.steps.managers import Manager, Program, manager_of
-from symphony_doctor.steps.pod_programs import change_owner_as_root, feed_for_pod, in_place_of, is_plain_replacement
+from symphony_doctor.steps.managers import ManagerKind, ServiceManager, manager_of
+from symphony_doctor.steps.pod_programs import (
+    change_owner_as_root,
+    feed_for_pod,
+    is_plain_replacement,
+    substitute_for_pod,
+)
 from symphony_doctor.steps.scaling import FIX_REPLICAS, Scalings
-from symphony_doctor.steps.surroundings import Access, Surroundings, completed
+from symphony_doctor.steps.surroundings import NatsCliAccess, Surroundings, with_observed_facts
 
 CONFIGURATION: Final = ("symphony.config", "nats.config")
 
@@ -72,7 +77,7 @@ _REMOTE_PATH: Final = r"[A-Za-z0-9/._-]+"
 """A path that the shell of another host does not interpret."""
 
 
-class Renderer:
+class RemedyRenderer:
     """Renders the remedies of one cluster."""
 
     def __init__(self, cluster: Cluster, surroundings: Surroundings | None = None) -> None:
@@ -80,8 +85,8 @@ class Renderer:
         self.cluster = cluster
         self.surroundings = surroundings or Surroundings()
         given_access = self.surroundings.access
-        usable_access = completed(given_access, cluster) if given_access else None
-        self.access = usable_access or Access(has_logins=False)
+        usable_access = with_observed_facts(given_access, cluster) if given_access else None
+        self.access = usable_access or NatsCliAccess(has_logins=False)
         self.manager = cache(self._manager_of)
         self.pods: dict[str, tuple[Node, Pod]] = {}
         """the nodes that run in containers, by name"""
@@ -93,7 +98,7 @@ class Renderer:
         # thousands of findings can have the same remedies
         self._remedies = cache(self._with_commands)
 
-    def _manager_of(self, name: str | None) -> Manager:
+    def _manager_of(self, name: str | None) -> ServiceManager:
         """Return the service manager of a node, also if it belongs to Kubernetes and its pod is absent or unread."""
         node = self.cluster.node(name or "")
         if node is not None and pod_of(node) is None:
@@ -102,7 +107,7 @@ class Renderer:
                 host_name, _, _ = node.name.partition(".")
                 pod_name = pod_name_of(self.cluster, node) or host_name
                 kubectl = ("kubectl", "-n", namespace)
-                return Manager(Program.KUBERNETES, kubectl, (pod_name,), is_here=True, has_no_pod=True)
+                return ServiceManager(ManagerKind.KUBERNETES, kubectl, (pod_name,), is_here=True, has_no_pod=True)
         return manager_of(node, self.surroundings.services, self.cluster.nodes)
 
     @property
@@ -137,23 +142,23 @@ class Renderer:
         """Return the commands of some steps. If one would lose files of a container, return only an explanation."""
         containers = Containers(self.pods)
         commands = _CommandBuilder(self, containers, account).build(steps)
-        if containers.obstacle:
-            return (Command((), comment=f"No commands: {containers.obstacle}"),)
+        if containers.refusal:
+            return (Command((), comment=f"No commands: {containers.refusal}"),)
         return commands
 
-    def obstacle(self, steps: Iterable[AnyStep]) -> str:
+    def refusal(self, steps: Iterable[AnyStep]) -> str:
         """Return why some steps would lose files of a container; empty if they would not."""
         containers = Containers(self.pods)
         _CommandBuilder(self, containers, "").build(steps)
-        return containers.obstacle
+        return containers.refusal
 
-    def path(self, name: str | None, path: str | Aside) -> str:
+    def path(self, name: str | None, path: str | BackupLocation) -> str:
         """Return the full path of a file of the node ``name``, for a printed command.
 
-        The path stays as it is if there is no node, or if the node's directory is unknown. A backup path (``Aside``)
-        gets the time of the report as its suffix.
+        The path stays as it is if there is no node, or if the node's directory is unknown. A backup path
+        (``BackupLocation``) gets the time of the report as its suffix.
         """
-        if isinstance(path, Aside):
+        if isinstance(path, BackupLocation):
             full_base = self.path(name, path.base)
             return replace(path, base=full_base).marked(self.mark)
         working_directory = self.surroundings.here
@@ -178,7 +183,7 @@ class Renderer:
 class _CommandBuilder:
     """The translation of one remedy's steps into commands. A command can depend on the steps before it."""
 
-    def __init__(self, renderer: Renderer, containers: Containers, account: str) -> None:
+    def __init__(self, renderer: RemedyRenderer, containers: Containers, account: str) -> None:
         """Prepare for one remedy. ``account`` is the one whose credentials its steps use, unless they name another."""
         self._renderer = renderer
         self._containers = containers
@@ -211,7 +216,7 @@ class _CommandBuilder:
                 continue
             # several programs of a host can have the same substitute for a pod, which is printed only once
             repeats_previous = commands == rendered[-1:]
-            is_repeated_substitute = repeats_previous and self._manager(step.node).program is Program.KUBERNETES
+            is_repeated_substitute = repeats_previous and self._manager(step.node).program is ManagerKind.KUBERNETES
             if not is_repeated_substitute:
                 rendered += commands
         return (*rendered, *self._containers.finish())
@@ -303,7 +308,7 @@ class _CommandBuilder:
         duration = f"{step.minutes // 60}h" if is_whole_hours else f"{step.minutes}m"
         return self._doctor(Doctor("run", (*select, "--wait", duration)))
 
-    def _path(self, name: str | None, path: str | Aside) -> str:
+    def _path(self, name: str | None, path: str | BackupLocation) -> str:
         """Return a node's path as a command's argument. Set ``_is_relative`` if it cannot be made a full path."""
         full_path = self._renderer.path(name, path)
         node = self._renderer.cluster.node(name) if name is not None else None
@@ -330,13 +335,13 @@ class _CommandBuilder:
         action = "start" if isinstance(step, Start) else step.operation.value
         # systemd cannot stop a server that was started by hand, so that process is ended first
         manual_pid = outside_process(self._renderer.cluster.node(step.node or ""))
-        stops_through_systemd = manager.program is Program.SYSTEMD and not isinstance(step, Start)
+        stops_through_systemd = manager.program is ManagerKind.SYSTEMD and not isinstance(step, Start)
         if manual_pid is not None and stops_through_systemd:
             end_server = script_command("end_server", str(manual_pid))
             return Command(("sudo", *end_server.printed)), manager.control(action)
         # this call also records the new state of any container, for the later steps
         pod_commands = self._containers.control(step.node, action)
-        if pod_commands is not None and manager.program is Program.KUBERNETES:
+        if pod_commands is not None and manager.program is ManagerKind.KUBERNETES:
             return pod_commands
         return (manager.control(action),)
 
@@ -370,7 +375,7 @@ class _CommandBuilder:
         self._last_directory = (step.node, parent)
         needless_commands = file_commands.make_directory(parent) if parent_exists else ()
         # a backup path is beside its original
-        commands = file_commands.move(path, target, is_on_one_disk=isinstance(step.target, Aside))
+        commands = file_commands.move(path, target, is_on_one_disk=isinstance(step.target, BackupLocation))
         needed_commands = [command for command in commands if command not in needless_commands]
         yield from self._change(step.node, needed_commands, path, target)
 
@@ -412,7 +417,7 @@ class _CommandBuilder:
         """
         backup_path = ""
         if file_commands.may_replace(step):
-            backup_path = file_commands.kept_by_copy(target, step.members, self._renderer.mark)
+            backup_path = file_commands.backup_path_of_copy(target, step.members, self._renderer.mark)
         replaces_whole_target = not step.members
         if replaces_whole_target and self._containers.is_mount_point(step.to, target):
             # a backup beside it would be outside the volume, so the copy fails unless the volume is empty
@@ -424,14 +429,14 @@ class _CommandBuilder:
     def _is_link_or_mount(self, name: str | None, path: str) -> bool:
         """Tell whether a full path is known to be a link or a mount point, of which only the content can move."""
         node = self._renderer.cluster.node(name or "")
-        return node is not None and any(self._renderer.path(name, fixed) == path for fixed in fixed_paths(node))
+        return node is not None and any(self._renderer.path(name, fixed) == path for fixed in link_or_mount_paths(node))
 
     def _share_machine(self, *names: str) -> bool:
         """Tell whether the files of two nodes are on one machine. The volumes of a Compose project all are."""
         first, second = map(self._renderer.cluster.node, names)
         if first is None or second is None:
             return False
-        is_compose = all(self._manager(name).program is Program.DOCKER for name in names)
+        is_compose = all(self._manager(name).program is ManagerKind.DOCKER for name in names)
         return first.shares_machine_with(second) or (is_compose and self._renderer.pods.keys().isdisjoint(names))
 
     def _copy_configuration(self, step: CopyConfiguration) -> Iterator[Command]:
@@ -446,7 +451,7 @@ class _CommandBuilder:
             commands = [instructions[0]]
         else:
             paths = [self._path(step.node, file) for file in CONFIGURATION]
-            backup_suffix = Aside("").marked(self._renderer.mark)
+            backup_suffix = BackupLocation("").marked(self._renderer.mark)
             install = script_command("install_received", backup_suffix, *paths)
             commands = [*fetches, Command(self._as_root(step.node, install.printed))]
         for command in commands:
@@ -511,7 +516,7 @@ class _CommandBuilder:
         node = self._renderer.cluster.node(step.node or "")
         change = step.change
         if node is not None and change is not None and change.key:
-            change = located(change, node, self._renderer.cluster)
+            change = with_line_and_value(change, node, self._renderer.cluster)
         yield from self._containers.open_volumes(step.node, files)
 
         # an origin is the key of a ConfigMap or a Secret from which a pod gets the file
@@ -536,7 +541,7 @@ class _CommandBuilder:
             return
         paths = []
         for text, argument in zip(arguments, step.arguments, strict=True):
-            if isinstance(argument, NodePath | Aside):
+            if isinstance(argument, NodePath | BackupLocation):
                 paths.append(text)
         runs_in_container = step.is_inside or paths
         if not step.only_reads:
@@ -552,7 +557,7 @@ class _CommandBuilder:
     def _substitute_for_pod(self, name: str | None, arguments: tuple[str, ...]) -> Command | None:
         """Return the command that replaces one for a host if the node is in Kubernetes; ``None`` if it needs none."""
         manager = self._manager(name)
-        if manager.program is not Program.KUBERNETES:
+        if manager.program is not ManagerKind.KUBERNETES:
             return None
         namespace = namespace_of(self._renderer.cluster, name)
         if not namespace:
@@ -567,7 +572,7 @@ class _CommandBuilder:
         if pod and changes_owner:
             return change_owner_as_root(pod, arguments[len(owner_script) :])
         pod_name = manager.after[-1]
-        return in_place_of(arguments, namespace, pod_name, reader=self._containers.inside(name, ()))
+        return substitute_for_pod(arguments, namespace, pod_name, reader=self._containers.inside(name, ()))
 
     def _pod_with_volumes(self, name: str | None) -> Pod | None:
         """Return the pod of a node, if a second pod can mount its data volumes."""

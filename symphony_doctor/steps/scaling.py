@@ -37,7 +37,7 @@ class Scalings:
         # only a scaling that the remedy's action performs has a goal
         scalings = [step for step in remedy.procedure if isinstance(step, ScaleStream) and step.goal]
         for step in scalings:
-            if refusal := self._plain.obstacle(step):
+            if refusal := self._plain.refusal(step):
                 # the first statement becomes the title, and the others are tasks to do first
                 title, *tasks = statements(f"Do not scale the stream yet: {refusal}")
                 return replace(remedy, title=title, preconditions=(*tasks, *remedy.preconditions), commands=())
@@ -78,7 +78,7 @@ class Scalings:
         if step.replicas > step.had:
             return ""
         for other in steps:
-            if isinstance(other, ScaleStream) and (refusal := self._plain.obstacle(other)):
+            if isinstance(other, ScaleStream) and (refusal := self._plain.refusal(other)):
                 return refusal
         return self._hazard(step)
 

@@ -11,7 +11,7 @@ from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.evidence import Seen
 
 
-class Access(Struct, frozen=True):
+class NatsCliAccess(Struct, frozen=True):
     """How the doctor reached NATS, as options of the nats command line.
 
     ``credentials`` are those of the system account, ``accounts`` those of other accounts by public key. With
@@ -29,10 +29,10 @@ class Access(Struct, frozen=True):
     is_firewalled: bool = False
     """only SSH reaches the ports, which the nats command line cannot use: it must run on a node"""
 
-    def on_node(self) -> Access:
+    def on_node(self) -> NatsCliAccess:
         """Return the access of the nats command line on a node, which has none of this machine's files."""
         make_credentials = ("sudo", *self.make_credentials[:2]) if self.make_credentials else ()
-        return Access(self.server, has_logins=self.has_logins, make_credentials=make_credentials)
+        return NatsCliAccess(self.server, has_logins=self.has_logins, make_credentials=make_credentials)
 
 
 class Surroundings(Struct, frozen=True):
@@ -42,12 +42,12 @@ class Surroundings(Struct, frozen=True):
     """the working directory, which the paths of local nodes can be relative to"""
     services: Mapping[str, str] = field(default_factory=dict)
     """the command that controls each node, by its directory, with ``{action}`` and ``{directory}``"""
-    access: Access | None = None
+    access: NatsCliAccess | None = None
     options: tuple[str, ...] = ()
     """the options with which another command of the doctor reaches the same cluster"""
 
 
-def completed(access: Access, cluster: Cluster) -> Access | None:
+def with_observed_facts(access: NatsCliAccess, cluster: Cluster) -> NatsCliAccess | None:
     """Return the access for printed commands, corrected by what the diagnosis has observed.
 
     It gets the address of a server that responds, if it had none. It loses the system credentials if the servers have
@@ -62,7 +62,7 @@ def completed(access: Access, cluster: Cluster) -> Access | None:
     return _with_observed_login(access, cluster, responding)
 
 
-def _preferred_address(responding: list[Node], access: Access) -> str:
+def _preferred_address(responding: list[Node], access: NatsCliAccess) -> str:
     """Return the address of the first responding node. With TLS, avoid loopback, which certificates do not name."""
     addresses = [node.client_url or "" for node in responding]
     not_on_loopback = [address for address in addresses if not address.startswith("127.0.0.1:")]
@@ -70,7 +70,7 @@ def _preferred_address(responding: list[Node], access: Access) -> str:
     return candidates[0]
 
 
-def _with_observed_login(access: Access, cluster: Cluster, responding: list[Node]) -> Access:
+def _with_observed_login(access: NatsCliAccess, cluster: Cluster, responding: list[Node]) -> NatsCliAccess:
     """Return the access without credentials that the servers have refused, and without logins if they require none.
 
     The ``responding`` nodes have greeted the doctor. If still no server has reported on itself, the system

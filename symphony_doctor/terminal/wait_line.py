@@ -20,23 +20,23 @@ _NEXT_MESSAGE_SECONDS: Final = 60.0
 _ELLIPSIS: Final = " ..."
 _ERASE_LINE: Final = "\r\x1b[K"
 
-_CURRENT_WAIT: Final[ContextVar[Wait | None]] = ContextVar("shown_wait", default=None)
+_CURRENT_WAIT: Final[ContextVar[DisplayedWait | None]] = ContextVar("shown_wait", default=None)
 
 
-class Wait:
-    """A running wait. ``goal`` follows the word "waiting", and ``obstacle`` is the latest reason why it goes on."""
+class DisplayedWait:
+    """A running wait. ``goal`` follows the word "waiting", and ``blocker`` is the latest reason why it goes on."""
 
     def __init__(self, goal: str) -> None:
         self.goal = goal
-        self.obstacle = ""
-        self.inner: Wait | None = None
+        self.blocker = ""
+        self.inner: DisplayedWait | None = None
         """a wait within this one, whose line is more specific"""
         self._began_at = now()
 
     @property
     def reason(self) -> tuple[str, str]:
-        """Return the goal and the obstacle that the line shows."""
-        return (self.goal, self.obstacle) if self.inner is None else self.inner.reason
+        """Return the goal and the blocker that the line shows."""
+        return (self.goal, self.blocker) if self.inner is None else self.inner.reason
 
     @property
     def line(self) -> str:
@@ -44,17 +44,17 @@ class Wait:
         if self.inner is not None:
             return self.inner.line
         line = f"Waiting {now() - self._began_at:.0f} s {self.goal}"
-        return f"{line}: {self.obstacle}" if self.obstacle else line
+        return f"{line}: {self.blocker}" if self.blocker else line
 
 
 @asynccontextmanager
-async def wait_line(goal: str, clean: Callable[[str], str], log: Callable[[str], None]) -> AsyncIterator[Wait]:
+async def wait_line(goal: str, clean: Callable[[str], str], log: Callable[[str], None]) -> AsyncIterator[DisplayedWait]:
     """Show that the doctor waits for ``goal`` while the block runs. ``clean`` makes the line safe to print.
 
     A terminal gets one line that is updated, and erased at the end. Otherwise ``log`` gets a line for a long wait. A
     wait inside another one uses the display of the outer one.
     """
-    wait = Wait(goal)
+    wait = DisplayedWait(goal)
     outer = _CURRENT_WAIT.get()
     token = _CURRENT_WAIT.set(wait)
     if outer is not None:
@@ -87,14 +87,14 @@ def erase_wait_line() -> None:
         write_progress(_ERASE_LINE)
 
 
-async def _redraw(wait: Wait, clean: Callable[[str], str]) -> None:
+async def _redraw(wait: DisplayedWait, clean: Callable[[str], str]) -> None:
     while True:
         await asyncio.sleep(_REDRAW_SECONDS)
         width = max(shutil.get_terminal_size().columns - 1, len(_ELLIPSIS))
         write_progress(_ERASE_LINE + textwrap.shorten(clean(wait.line), width, placeholder=_ELLIPSIS))
 
 
-async def _log_changes(wait: Wait, log: Callable[[str], None]) -> None:
+async def _log_changes(wait: DisplayedWait, log: Callable[[str], None]) -> None:
     logged_reason = None
     await asyncio.sleep(_FIRST_MESSAGE_SECONDS)
     while True:

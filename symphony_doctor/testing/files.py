@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from pathlib import Path
 
-from symphony_doctor.assemble import Scope, assemble
+from symphony_doctor.assemble import RunScope, assemble
 from symphony_doctor.engine.load import load
 from symphony_doctor.engine.providers import directory_provider
 from symphony_doctor.model.check import Check
@@ -20,7 +20,7 @@ def read_directories(*directories: Path) -> Cluster:
     """Return the snapshot that ``symphony-doctor run --offline`` makes of node directories."""
     request = Request(tuple(map(NodeDirectory, directories)), network=False)
     observations = asyncio.run(collect(request, lambda secret: f"fingerprint of {len(secret)} characters"))
-    return assemble(observations, NOW, Scope(network=False, credentials=False))
+    return assemble(observations, NOW, RunScope(network=False, credentials=False))
 
 
 def checks_in(directory: Path) -> tuple[Check, ...]:

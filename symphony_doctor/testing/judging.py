@@ -10,15 +10,15 @@ from msgspec.structs import replace
 from symphony_doctor.assemble import build_cluster
 from symphony_doctor.engine.load import load
 from symphony_doctor.engine.providers import installed_providers
-from symphony_doctor.engine.run import Outcome, run
+from symphony_doctor.engine.run import CheckOutcome, run
 from symphony_doctor.legacy.commands import with_procedure
 from symphony_doctor.model.check import Check
 from symphony_doctor.model.cluster import CLUSTER_KINDS, Cluster, Kind, Node
-from symphony_doctor.model.evidence import Evidence, Missing, State
-from symphony_doctor.model.report import Status
-from symphony_doctor.steps.render import Renderer
+from symphony_doctor.model.evidence import Evidence, EvidenceState, Missing
+from symphony_doctor.model.report import CheckStatus
+from symphony_doctor.steps.render import RemedyRenderer
 
-TAKEN = Missing(State.TIMED_OUT, "taken away by a test")
+TAKEN = Missing(EvidenceState.TIMED_OUT, "taken away by a test")
 
 
 @cache
@@ -27,7 +27,7 @@ def installed_checks() -> tuple[Check, ...]:
     return load(installed_providers()).checks
 
 
-def judge(code: str, cluster: Cluster, checks: Iterable[Check] | None = None) -> Outcome:
+def judge(code: str, cluster: Cluster, checks: Iterable[Check] | None = None) -> CheckOutcome:
     """Run the check with that code over a snapshot, and return its outcome with the commands of its remedies.
 
     ``checks`` default to the installed ones. Raises ``LookupError`` if none has the code, and ``AssertionError`` if the
@@ -38,29 +38,29 @@ def judge(code: str, cluster: Cluster, checks: Iterable[Check] | None = None) ->
     for check in checks:
         if check.code == code:
             outcome = run([check], cluster)[0]
-            if outcome.result.status is Status.CRASHED:
+            if outcome.result.status is CheckStatus.CRASHED:
                 raise AssertionError(f"{code} crashed: {outcome.result.reason}")
-            return _render_remedies(outcome, Renderer(cluster))
+            return _render_remedies(outcome, RemedyRenderer(cluster))
     raise LookupError(f"no check has the code {code}")
 
 
-def judge_all(cluster: Cluster) -> dict[str, Outcome]:
+def judge_all(cluster: Cluster) -> dict[str, CheckOutcome]:
     """Run every installed check over a snapshot at once, and return the outcomes by their codes.
 
     Raises ``AssertionError`` if a check crashes.
     """
-    renderer = Renderer(cluster)
+    renderer = RemedyRenderer(cluster)
     outcomes = {
         outcome.result.code: _render_remedies(outcome, renderer) for outcome in run(installed_checks(), cluster)
     }
-    crashed_codes = [code for code, outcome in outcomes.items() if outcome.result.status is Status.CRASHED]
+    crashed_codes = [code for code, outcome in outcomes.items() if outcome.result.status is CheckStatus.CRASHED]
     if crashed_codes:
         first_crash = outcomes[crashed_codes[0]]
         raise AssertionError(f"{', '.join(crashed_codes)} crashed: {first_crash.result.reason}")
     return outcomes
 
 
-def _render_remedies(outcome: Outcome, renderer: Renderer) -> Outcome:
+def _render_remedies(outcome: CheckOutcome, renderer: RemedyRenderer) -> CheckOutcome:
     """Return an outcome in which the steps of all remedies are rendered as commands, as in a report."""
     findings = []
     for finding in outcome.findings:

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 from symphony_doctor.model import timing
 from symphony_doctor.model.log_history import OF_HOST, EntryKind, HistoryEntry
 from symphony_doctor.model.lookup import items_of
-from symphony_doctor.model.timeline import Absence, Event, EventKind, Outage
+from symphony_doctor.model.timeline import Absence, EventKind, Outage, TimelineEvent
 from symphony_doctor.timeline.log_clocks import NodeHistory
 
 _STALL_DELAY: Final = timing.LOST_QUORUM + timing.HEARTBEAT
@@ -70,7 +70,7 @@ class NoticedLoss(NamedTuple):
     is_estimated: bool
 
 
-class Witnesses:
+class PeerLogs:
     """The closed routes and the elections of stream leaders in the logs of all nodes, sorted by time."""
 
     def __init__(self, histories: Sequence[NodeHistory]) -> None:
@@ -194,7 +194,7 @@ def _is_loopback(host: str) -> bool:
     return host.startswith("127.") or host == "::1"
 
 
-def down_periods(history: NodeHistory, peer_logs: Witnesses) -> Iterator[Absence]:
+def down_periods(history: NodeHistory, peer_logs: PeerLogs) -> Iterator[Absence]:
     """Yield the periods from each end of a node's server until it was ready again, according to its own log.
 
     An end is a line on a stop, a crash, a kill, or the disabling of JetStream. A start without such a line before it
@@ -217,11 +217,11 @@ def down_periods(history: NodeHistory, peer_logs: Witnesses) -> Iterator[Absence
 class _EndTracker:
     """A reader of one node's log that remembers whether the server has ended, and has not been ready since."""
 
-    def __init__(self, history: NodeHistory, peer_logs: Witnesses) -> None:
+    def __init__(self, history: NodeHistory, peer_logs: PeerLogs) -> None:
         self._history = history
         self._peer_logs = peer_logs
         self._kernel_kills = [entry.at for entry in history.of(EntryKind.KERNEL_KILL)]
-        self._pending_end: Event | None = None  # the end from which the server has not returned yet
+        self._pending_end: TimelineEvent | None = None  # the end from which the server has not returned yet
         self._last_alive_at: float | None = None
         self._last_start_at: float | None = None
 
@@ -255,7 +255,7 @@ class _EndTracker:
             )
         self._last_start_at = started_at
 
-    def last_end(self, log_begin: float) -> Event | None:
+    def last_end(self, log_begin: float) -> TimelineEvent | None:
         """Return the end from which the server has not returned. It may be a kill after the last line of its log."""
         last_alive_at = self._last_alive_at or log_begin
         return self._pending_end or _unlogged_last_end(
@@ -264,8 +264,8 @@ class _EndTracker:
 
 
 def _unlogged_last_end(
-    history: NodeHistory, peer_logs: Witnesses, kernel_kills: list[float], after: float
-) -> Event | None:
+    history: NodeHistory, peer_logs: PeerLogs, kernel_kills: list[float], after: float
+) -> TimelineEvent | None:
     """Return the end of a server that is down now and logged none, if anything tells its time."""
     if not history.node.is_down or history.node.has_process:
         return None
@@ -273,21 +273,23 @@ def _unlogged_last_end(
     return end if end.at < inf else None
 
 
-def _logged_end(node: str, entry: HistoryEntry, kernel_kills: list[float]) -> Event:
+def _logged_end(node: str, entry: HistoryEntry, kernel_kills: list[float]) -> TimelineEvent:
     """Return the event for a logged end of a server. A kill near one by the kernel means that memory ran out."""
     is_out_of_memory = entry.kind is EntryKind.KILLED and any(
         abs(killed_at - entry.at) < _FIRST_ELECTION for killed_at in kernel_kills
     )
-    return Event(entry.at, EventKind.OUT_OF_MEMORY if is_out_of_memory else _ENDS[entry.kind], node, entry.text)
+    return TimelineEvent(entry.at, EventKind.OUT_OF_MEMORY if is_out_of_memory else _ENDS[entry.kind], node, entry.text)
 
 
-def _is_outlived(cause: Event, entry: HistoryEntry, started_at: float | None) -> bool:
+def _is_outlived(cause: TimelineEvent, entry: HistoryEntry, started_at: float | None) -> bool:
     """Tell whether a server went on after a fatal line, which was then of another part of Symphony."""
     is_same_run = (started_at or 0.0) < cause.at
     return cause.kind is EventKind.CRASHED and is_same_run and entry.at - cause.at > _STALL_REPEATS
 
 
-def _unlogged_end(node: str, peer_logs: Witnesses, kernel_kills: list[float], after: float, before: float) -> Event:
+def _unlogged_end(
+    node: str, peer_logs: PeerLogs, kernel_kills: list[float], after: float, before: float
+) -> TimelineEvent:
     """Return the end of a server that has logged none, between its last line ``after`` and its next start ``before``.
 
     A kill by the kernel gives the time, if it agrees with what the peers noticed. Else the peers' logs give it. Without
@@ -297,12 +299,12 @@ def _unlogged_end(node: str, peer_logs: Witnesses, kernel_kills: list[float], af
     for killed_at in kernel_kills:
         agrees_with_peers = noticed is None or abs(killed_at - noticed.at) < _FIRST_ELECTION
         if after < killed_at < before and agrees_with_peers:
-            return Event(killed_at, EventKind.OUT_OF_MEMORY, node)
+            return TimelineEvent(killed_at, EventKind.OUT_OF_MEMORY, node)
     loss = noticed or NoticedLoss(before, is_estimated=True)
-    return Event(loss.at, EventKind.KILLED, node, is_estimated=loss.is_estimated)
+    return TimelineEvent(loss.at, EventKind.KILLED, node, is_estimated=loss.is_estimated)
 
 
-def unlogged_periods(histories: Sequence[NodeHistory], peer_logs: Witnesses) -> Iterator[Absence]:
+def unlogged_periods(histories: Sequence[NodeHistory], peer_logs: PeerLogs) -> Iterator[Absence]:
     """Yield the periods in which a peer had no route to a node whose own log does not cover that time.
 
     A period ends when the route is open again. It stays open if the peer itself stops before, or its log ends.
@@ -321,7 +323,7 @@ def unlogged_periods(histories: Sequence[NodeHistory], peer_logs: Witnesses) -> 
         until = _end_of_observed_absence(entry.at, reopened_at, end_times[peer])
         if until is not None:
             absent_until[node] = until
-            yield Absence(Event(entry.at, EventKind.LEFT, node, peer), until, is_open=until != reopened_at)
+            yield Absence(TimelineEvent(entry.at, EventKind.LEFT, node, peer), until, is_open=until != reopened_at)
 
 
 def _end_of_observed_absence(closed_at: float, reopened_at: float | None, ends_of_peer: list[float]) -> float | None:
@@ -346,7 +348,7 @@ def _end_times(history: NodeHistory) -> list[float]:
 
 
 def stalled_periods(
-    history: NodeHistory, down: Sequence[Absence], too_few: Sequence[Outage], peer_logs: Witnesses
+    history: NodeHistory, down: Sequence[Absence], too_few: Sequence[Outage], peer_logs: PeerLogs
 ) -> Iterator[Absence]:
     """Yield the periods in which a running server complained that its streams had no quorum.
 
@@ -373,7 +375,7 @@ def stalled_periods(
             # period ends earlier, at the first election that a peer has logged.
             until = elections[0].at
             is_open = False
-        cause = Event(begin, EventKind.NO_QUORUM, history.name, is_estimated=True)
+        cause = TimelineEvent(begin, EventKind.NO_QUORUM, history.name, is_estimated=True)
         yield Absence(cause, until, is_open, is_whole=lacks_meta_leader)
 
 
@@ -408,7 +410,7 @@ def _end_of_stall(complaint: HistoryEntry, boundaries: list[float], log_end: flo
     return complaint.until, False
 
 
-def _last_contact(node: str, complained_at: float, too_few: Sequence[Outage], peer_logs: Witnesses) -> float:
+def _last_contact(node: str, complained_at: float, too_few: Sequence[Outage], peer_logs: PeerLogs) -> float:
     """Estimate when a server lost its quorum: a fixed delay before its complaint, unless other logs show it better."""
     estimate = complained_at - _STALL_DELAY
     # a follower hears only its leader, so it complains sooner if that one goes last

@@ -16,10 +16,20 @@ from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.log_history import EntryKind
 from symphony_doctor.model.lookup import items_of
-from symphony_doctor.model.timeline import DOWN, Absence, Episode, Event, EventKind, Lane, Outage, Scope, Timeline
-from symphony_doctor.timeline.absences import Witnesses, down_periods, stalled_periods, unlogged_periods
+from symphony_doctor.model.timeline import (
+    DOWN,
+    Absence,
+    Episode,
+    EventKind,
+    Lane,
+    Outage,
+    OutageScope,
+    Timeline,
+    TimelineEvent,
+)
+from symphony_doctor.timeline.absences import PeerLogs, down_periods, stalled_periods, unlogged_periods
 from symphony_doctor.timeline.log_clocks import NodeHistory, clock_offset, histories_of
-from symphony_doctor.timeline.outages import SHORTEST, has_witnesses, outages_of, without_majority
+from symphony_doctor.timeline.outages import SHORTEST, is_logged_by_majority, outages_of, without_majority
 
 _AFTERMATH: Final = 15.0
 """Seconds after an episode in which elections still belong to it."""
@@ -40,7 +50,7 @@ _AS_EVENTS: Final = {
 }
 
 
-def timeline_of(cluster: Cluster, since: float, until: float, repairs: Iterable[Event] = ()) -> Timeline:
+def timeline_of(cluster: Cluster, since: float, until: float, repairs: Iterable[TimelineEvent] = ()) -> Timeline:
     """Return what the logs show of a cluster between two Unix times, grouped into episodes.
 
     The absences of nodes give the outages. Those that overlap form an episode, which also gets the elections, reloads
@@ -48,7 +58,7 @@ def timeline_of(cluster: Cluster, since: float, until: float, repairs: Iterable[
     """
     # a history has the merged log entries of one node; the logs of its peers can show that it was absent
     histories = histories_of(cluster)
-    peer_logs = Witnesses(histories)
+    peer_logs = PeerLogs(histories)
     absences = _all_absences(histories, peer_logs)
     outages = outages_of(histories, absences, peer_logs)
     absences = list(_with_cut_off_nodes(absences, histories))
@@ -62,7 +72,7 @@ def timeline_of(cluster: Cluster, since: float, until: float, repairs: Iterable[
     return Timeline(since, until, lanes, episodes_in_period, tuple(_still_absent(cluster, lanes, absences, until)))
 
 
-def _all_absences(histories: Sequence[NodeHistory], peer_logs: Witnesses) -> list[Absence]:
+def _all_absences(histories: Sequence[NodeHistory], peer_logs: PeerLogs) -> list[Absence]:
     """Return the periods in which any node was down, unreachable or without a quorum, sorted by their begin."""
     down: list[Absence] = []
     for history in histories:
@@ -137,7 +147,9 @@ def _with_container(absence: Absence, history: NodeHistory) -> Absence:
         and last_exit.at
         and absence.at - _SAME_EVENT <= last_exit.at <= absence.until + _SAME_EVENT
     ):
-        return replace(absence, cause=Event(min(last_exit.at, absence.at), EventKind.OUT_OF_MEMORY, absence.node))
+        return replace(
+            absence, cause=TimelineEvent(min(last_exit.at, absence.at), EventKind.OUT_OF_MEMORY, absence.node)
+        )
     return absence
 
 
@@ -147,7 +159,7 @@ def _with_cut_off_nodes(absences: Sequence[Absence], histories: Sequence[NodeHis
     for absence in absences:
         earlier_outages = bisect_right(outages, absence.at + _SAME_EVENT / 2, key=attrgetter("at"))
         is_during_outage = earlier_outages > 0 and outages[earlier_outages - 1].until > absence.at
-        others_had_quorum = not is_during_outage and has_witnesses(histories, absence)
+        others_had_quorum = not is_during_outage and is_logged_by_majority(histories, absence)
         if others_had_quorum and absence.cause.kind is EventKind.NO_QUORUM:
             yield replace(absence, cause=replace(absence.cause, kind=EventKind.CUT_OFF))
         else:
@@ -161,7 +173,7 @@ class _EpisodeDraft(Struct):
     until: float
     absences: list[Absence] = field(default_factory=list)
     outages: list[Outage] = field(default_factory=list)
-    events: list[Event] = field(default_factory=list)
+    events: list[TimelineEvent] = field(default_factory=list)
 
 
 def _drafts(absences: Sequence[Absence], outages: Sequence[Outage]) -> list[_EpisodeDraft]:
@@ -189,7 +201,7 @@ def _drafts(absences: Sequence[Absence], outages: Sequence[Outage]) -> list[_Epi
     return drafts
 
 
-def _begin_and_end(absence: Absence, draft: _EpisodeDraft) -> list[Event]:
+def _begin_and_end(absence: Absence, draft: _EpisodeDraft) -> list[TimelineEvent]:
     """Return the events that show an absence in its episode: its cause, and the node's return if that is known.
 
     An absence is a period in which a node was down or had no quorum. It ``is_open`` if its end is not in the logs. The
@@ -203,8 +215,8 @@ def _begin_and_end(absence: Absence, draft: _EpisodeDraft) -> list[Event]:
         return [absence.cause]
     has_server_ended = kind in DOWN and kind is not EventKind.LEFT
     if has_server_ended:
-        return [absence.cause, Event(absence.until, EventKind.STARTED, absence.node)]
-    return [absence.cause, Event(absence.until, EventKind.RETURNED, absence.node, absence.cause.detail)]
+        return [absence.cause, TimelineEvent(absence.until, EventKind.STARTED, absence.node)]
+    return [absence.cause, TimelineEvent(absence.until, EventKind.RETURNED, absence.node, absence.cause.detail)]
 
 
 def _is_only_consequence(absence: Absence, draft: _EpisodeDraft) -> bool:
@@ -216,12 +228,12 @@ def _is_only_consequence(absence: Absence, draft: _EpisodeDraft) -> bool:
     if not was_running or not draft.events:
         return False
     is_brief = absence.until - absence.at < SHORTEST and not absence.is_open
-    total_outages = (outage for outage in draft.outages if outage.scope is Scope.ALL)
+    total_outages = (outage for outage in draft.outages if outage.scope is OutageScope.ALL)
     # the margin excludes an absence that began together with the outage, as the times in logs are not exact
     return is_brief or any(outage.at + _SAME_EVENT / 2 < absence.at < outage.until for outage in total_outages)
 
 
-def _instant_events(histories: Sequence[NodeHistory], peer_logs: Witnesses) -> Iterator[Event]:
+def _instant_events(histories: Sequence[NodeHistory], peer_logs: PeerLogs) -> Iterator[TimelineEvent]:
     """Yield the events without a duration: changes of the meta leader, events of single nodes, and lost routes."""
     yield from _meta_leader_changes(histories)
     for history in histories:
@@ -229,10 +241,10 @@ def _instant_events(histories: Sequence[NodeHistory], peer_logs: Witnesses) -> I
     for node, entry in peer_logs.closed:
         was_only_duplicate = peer_logs.reopened_at(node, entry) == entry.at
         if not was_only_duplicate:
-            yield Event(entry.at, EventKind.ROUTE_LOST, node, peer_logs.peer_of(entry) or entry.about)
+            yield TimelineEvent(entry.at, EventKind.ROUTE_LOST, node, peer_logs.peer_of(entry) or entry.about)
 
 
-def _meta_leader_changes(histories: Sequence[NodeHistory]) -> Iterator[Event]:
+def _meta_leader_changes(histories: Sequence[NodeHistory]) -> Iterator[TimelineEvent]:
     """Yield one event for each new leader of the meta group. Every node logs it, and again when it returns."""
     node_by_server_name = {history.node.peer_name: history.name for history in histories}
     logged_leaders = []
@@ -240,7 +252,7 @@ def _meta_leader_changes(histories: Sequence[NodeHistory]) -> Iterator[Event]:
         for entry in history.of(EntryKind.META_LEADER):
             # the leader's own line names no server
             name = node_by_server_name.get(entry.about, "") if entry.about else history.name
-            logged_leaders.append(Event(entry.at, EventKind.ELECTION, name))
+            logged_leaders.append(TimelineEvent(entry.at, EventKind.ELECTION, name))
     present_leader = ""
     for election in sorted(logged_leaders, key=attrgetter("at")):
         # the name is empty if the leader is not a known node
@@ -249,7 +261,7 @@ def _meta_leader_changes(histories: Sequence[NodeHistory]) -> Iterator[Event]:
             yield election
 
 
-def _events_of_node(history: NodeHistory) -> Iterator[Event]:
+def _events_of_node(history: NodeHistory) -> Iterator[TimelineEvent]:
     """Yield a node's starts, reloads, deleted streams and full disks, and the last change of its nats.config.
 
     The running server reports its last start and reload too. These count only if its log does not cover them.
@@ -260,17 +272,19 @@ def _events_of_node(history: NodeHistory) -> Iterator[Event]:
     for entry in history.entries:
         # these are the reloads, the deleted streams and the full disks
         if entry.kind in _AS_EVENTS:
-            yield Event(entry.at, _AS_EVENTS[entry.kind], history.name, entry.about or entry.text)
+            yield TimelineEvent(entry.at, _AS_EVENTS[entry.kind], history.name, entry.about or entry.text)
         elif entry.kind is EntryKind.READY:
-            yield Event(entry.at, EventKind.STARTED, history.name)
+            yield TimelineEvent(entry.at, EventKind.STARTED, history.name)
     yield from _start_and_reload_outside_logs(history, skew)
     # in a copy of the directory, the time of the file would be that of the copying
     is_original_directory = isinstance(node.instance, Seen)
     if is_original_directory and isinstance(node.nats_config, Seen) and node.nats_config.value.written_at:
-        yield Event(node.nats_config.value.written_at - skew, EventKind.FILE_CHANGED, history.name, "nats.config")
+        yield TimelineEvent(
+            node.nats_config.value.written_at - skew, EventKind.FILE_CHANGED, history.name, "nats.config"
+        )
 
 
-def _start_and_reload_outside_logs(history: NodeHistory, skew: float) -> Iterator[Event]:
+def _start_and_reload_outside_logs(history: NodeHistory, skew: float) -> Iterator[TimelineEvent]:
     """Yield the last start and the last reload that a running server reports, unless its logs cover those times.
 
     ``skew`` is the number of seconds by which the node's clock is ahead of the doctor's.
@@ -281,20 +295,20 @@ def _start_and_reload_outside_logs(history: NodeHistory, skew: float) -> Iterato
     started_at = server.value.started_at - skew
     loaded_at = server.value.config_loaded_at - skew
     if not history.covers(started_at + _SAME_EVENT):
-        yield Event(started_at, EventKind.STARTED, history.name)
+        yield TimelineEvent(started_at, EventKind.STARTED, history.name)
     was_reloaded = loaded_at - started_at > _SAME_EVENT
     if was_reloaded and not history.covers(loaded_at):
-        yield Event(loaded_at, EventKind.RELOADED, history.name)
+        yield TimelineEvent(loaded_at, EventKind.RELOADED, history.name)
 
 
-def _episodes(drafts: list[_EpisodeDraft], events: Iterable[Event]) -> Iterator[Episode]:
+def _episodes(drafts: list[_EpisodeDraft], events: Iterable[TimelineEvent]) -> Iterator[Episode]:
     """Add each of the sorted ``events`` to the draft of its time, and yield the finished episodes, in no order.
 
     Events outside all drafts become episodes of their own. Those that are related and close together share one.
 
     A draft is a period of absences or outages that is still being built.
     """
-    quiet_episodes: list[list[Event]] = []
+    quiet_episodes: list[list[TimelineEvent]] = []
     for event in events:
         draft = _draft_of(event, drafts)
         if draft is not None:
@@ -311,7 +325,7 @@ def _episodes(drafts: list[_EpisodeDraft], events: Iterable[Event]) -> Iterator[
     yield from map(_finish_episode, drafts)
 
 
-def _draft_of(event: Event, drafts: list[_EpisodeDraft]) -> _EpisodeDraft | None:
+def _draft_of(event: TimelineEvent, drafts: list[_EpisodeDraft]) -> _EpisodeDraft | None:
     """Return the draft that an event falls into, or ``None``. A cause may precede it, and a consequence follow it.
 
     A draft is an episode of trouble that is still being built. It lasts from ``at`` to ``until``, and ``drafts`` are
@@ -341,18 +355,18 @@ def _finish_episode(draft: _EpisodeDraft) -> Episode:
     events = sorted(draft.events, key=partial(_position, begin=begin))
     if not events or events[0].at > draft.at:
         # nothing explains the begin: a peer has forced an election without being absent
-        events.insert(0, Event(draft.at, EventKind.ELECTION, ""))
+        events.insert(0, TimelineEvent(draft.at, EventKind.ELECTION, ""))
     return Episode(draft.until, tuple(events), tuple(draft.absences), tuple(draft.outages))
 
 
-def _position(event: Event, begin: float) -> float:
+def _position(event: TimelineEvent, begin: float) -> float:
     return max(event.at, begin) if event.kind is EventKind.ROUTE_LOST else event.at
 
 
 _FOLLOWING: Final = frozenset({EventKind.ELECTION, EventKind.ROUTE_LOST, EventKind.STARTED, EventKind.REPAIR})
 
 
-def _continues(event: Event, earlier_events: list[Event]) -> bool:
+def _continues(event: TimelineEvent, earlier_events: list[TimelineEvent]) -> bool:
     """Tell whether an event soon follows some others, and is of their kind or a consequence of their start."""
     first = earlier_events[0]
     is_soon = event.at - earlier_events[-1].at < _LEAD_TIME
@@ -360,7 +374,7 @@ def _continues(event: Event, earlier_events: list[Event]) -> bool:
     return is_soon and (event.kind is first.kind or follows_start)
 
 
-def _is_explained(event: Event, draft: _EpisodeDraft) -> bool:
+def _is_explained(event: TimelineEvent, draft: _EpisodeDraft) -> bool:
     """Tell whether a start or a lost route only repeats what an absence in the draft shows already."""
     if event.kind is EventKind.STARTED:
         returns = (absence.until for absence in draft.absences if absence.node == event.node)

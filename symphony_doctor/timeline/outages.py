@@ -15,14 +15,14 @@ from msgspec.structs import replace
 
 from symphony_doctor.model import timing
 from symphony_doctor.model.log_history import EntryKind
-from symphony_doctor.model.timeline import Absence, EventKind, Outage, Scope
-from symphony_doctor.timeline.absences import StreamElection, Witnesses
+from symphony_doctor.model.timeline import Absence, EventKind, Outage, OutageScope
+from symphony_doctor.timeline.absences import PeerLogs, StreamElection
 from symphony_doctor.timeline.log_clocks import NodeHistory
 
 SHORTEST: Final = timing.ELECTION_TIMEOUT_MIN
 """Seconds from which on a pause of writes is an outage. A handover takes less, an election at least that."""
 
-_WIDEST_SCOPE_FIRST: Final = (Scope.ALL, Scope.NODE, Scope.STREAMS)
+_WIDEST_SCOPE_FIRST: Final = (OutageScope.ALL, OutageScope.NODE, OutageScope.STREAMS)
 
 
 class _PresenceChange(NamedTuple):
@@ -33,7 +33,7 @@ class _PresenceChange(NamedTuple):
     absence: Absence
 
 
-def outages_of(histories: Sequence[NodeHistory], absences: Sequence[Absence], peer_logs: Witnesses) -> list[Outage]:
+def outages_of(histories: Sequence[NodeHistory], absences: Sequence[Absence], peer_logs: PeerLogs) -> list[Outage]:
     """Return the periods in which writes failed, sorted by time and without overlaps. Very short pauses are left out.
 
     An absence is a period in which a node was missing from the cluster. An outage has the scope ALL if every write
@@ -43,7 +43,7 @@ def outages_of(histories: Sequence[NodeHistory], absences: Sequence[Absence], pe
     # all writes fail while a majority is wholly absent, and until the first election after that
     whole_absences = [absence for absence in absences if absence.is_whole]
     outages = [
-        replace(outage, until=_first_election(outage.until, peer_logs), scope=Scope.ALL)
+        replace(outage, until=_first_election(outage.until, peer_logs), scope=OutageScope.ALL)
         for outage in without_majority(whole_absences, node_count)
     ]
     # a node had no quorum, and too few logs show whether the others had one
@@ -54,7 +54,7 @@ def outages_of(histories: Sequence[NodeHistory], absences: Sequence[Absence], pe
         for outage in without_majority(absences, node_count)
     ]
     # the streams that an absent node has led fail until they have a new leader
-    outages += (Outage(absence.at, _replaced_at(absence, peer_logs), Scope.STREAMS) for absence in absences)
+    outages += (Outage(absence.at, _replaced_at(absence, peer_logs), OutageScope.STREAMS) for absence in absences)
     # so do those of a leader that was deposed while it ran
     outages += _outages_after_depositions(histories, peer_logs)
     # a run is a series of outages without a break, and its whole length decides whether it is too short
@@ -62,12 +62,12 @@ def outages_of(histories: Sequence[NodeHistory], absences: Sequence[Absence], pe
     return list(chain.from_iterable(long_runs))
 
 
-def _outages_after_depositions(histories: Sequence[NodeHistory], peer_logs: Witnesses) -> Iterator[Outage]:
+def _outages_after_depositions(histories: Sequence[NodeHistory], peer_logs: PeerLogs) -> Iterator[Outage]:
     """Yield the period from each deposition of a running leader to the last election that followed it."""
     for history in histories:
         for entry in history.of(EntryKind.DEPOSED):
             if elections := peer_logs.elections_in(entry.at, entry.at + timing.ELECTION_ROUND):
-                yield Outage(entry.at, elections[-1].at, Scope.STREAMS)
+                yield Outage(entry.at, elections[-1].at, OutageScope.STREAMS)
 
 
 def without_majority(absences: Iterable[Absence], size: int) -> Iterator[Outage]:
@@ -88,36 +88,36 @@ def without_majority(absences: Iterable[Absence], size: int) -> Iterator[Outage]
             began_at = change.at
         elif not lacks_majority and began_at is not None:
             # without a majority the streams are unavailable. An outage is open if the absence that ends it still lasts
-            yield Outage(began_at, change.at, Scope.STREAMS, is_open=change.absence.is_open)
+            yield Outage(began_at, change.at, OutageScope.STREAMS, is_open=change.absence.is_open)
             began_at = None
 
 
 def _unconfirmed_outages(histories: Sequence[NodeHistory], absences: Iterable[Absence]) -> Iterator[Outage]:
     """Yield the periods in which a node had no quorum, and too few logs tell whether the others had one."""
     for absence in absences:
-        if absence.cause.kind is EventKind.NO_QUORUM and not has_witnesses(histories, absence):
+        if absence.cause.kind is EventKind.NO_QUORUM and not is_logged_by_majority(histories, absence):
             yield Outage(
                 absence.at,
                 absence.until,
-                Scope.NODE if absence.is_whole else Scope.STREAMS,
+                OutageScope.NODE if absence.is_whole else OutageScope.STREAMS,
                 absence.node,
                 absence.is_open,
             )
 
 
-def has_witnesses(histories: Sequence[NodeHistory], absence: Absence) -> bool:
+def is_logged_by_majority(histories: Sequence[NodeHistory], absence: Absence) -> bool:
     """Tell whether the logs of a majority cover the begin of an absence."""
     return 2 * sum(history.covers(absence.at) for history in histories) > len(histories)
 
 
-def _first_election(after: float, peer_logs: Witnesses) -> float:
+def _first_election(after: float, peer_logs: PeerLogs) -> float:
     """Return the time of the first election soon after a return of the quorum, or that moment itself without one."""
     # the election that ends a node's absence is at its very end
     elections = peer_logs.elections_in(after - 0.001, after + timing.ELECTION)
     return elections[0].at if elections else after
 
 
-def _last_election(after: float, peer_logs: Witnesses) -> float:
+def _last_election(after: float, peer_logs: PeerLogs) -> float:
     """Return the end of the elections that follow a return of the quorum."""
     last_at = _first_election(after, peer_logs)
     for election in peer_logs.elections_in(last_at, after + timing.ELECTION):
@@ -128,7 +128,7 @@ def _last_election(after: float, peer_logs: Witnesses) -> float:
     return last_at
 
 
-def _replaced_at(absence: Absence, peer_logs: Witnesses) -> float:
+def _replaced_at(absence: Absence, peer_logs: PeerLogs) -> float:
     """Return when the streams that an absent node had led got their last new leader; the absence's start if none did.
 
     An election counts if it took place within two election rounds of that start, and the absence has caused it.

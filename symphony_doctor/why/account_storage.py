@@ -12,7 +12,7 @@ from symphony_doctor.model import retention
 from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.identity import Token
 from symphony_doctor.model.jetstream import StreamState
-from symphony_doctor.model.sizes import size_words
+from symphony_doctor.model.sizes import format_size
 from symphony_doctor.why.context import Note, RequestContext, fault_note, unchecked_note
 from symphony_doctor.why.existence import gaps_in_streams, unanswered_streams
 from symphony_doctor.why.full_account import filling_of_account, streams_in_tier
@@ -154,7 +154,7 @@ def _describe_quota_usage(quota: Quota) -> str:
     """Return a text such as "900 MB of 1 GB of its disk limit for tier R3"."""
     storage_kind = "disk" if quota.is_file else "memory"
     tier = f" for tier R{quota.replicas}" if quota.replicas else ""
-    return f"{size_words(quota.used)} of {size_words(quota.limit)} of its {storage_kind} limit{tier}"
+    return f"{format_size(quota.used)} of {format_size(quota.limit)} of its {storage_kind} limit{tier}"
 
 
 def _fails_at_full_quota(context: RequestContext) -> bool:

@@ -10,9 +10,9 @@ from msgspec import Struct
 
 from symphony_doctor.formats.nats.known_errors import known_error
 from symphony_doctor.model.command import doctor_command
-from symphony_doctor.model.evidence import State
+from symphony_doctor.model.evidence import EvidenceState
 from symphony_doctor.model.finding import Severity
-from symphony_doctor.model.report import ReportedFinding, Status
+from symphony_doctor.model.report import CheckStatus, ReportedFinding
 from symphony_doctor.model.words import join_names, plural, uncapitalised
 from symphony_doctor.why import access_links, listened_link, stream_links, subject_links
 from symphony_doctor.why.context import (
@@ -35,7 +35,7 @@ from symphony_doctor.why.link_checks import checks_of_link, findings_on_path, sk
 from symphony_doctor.why.log_search import contains, searched_phrases
 from symphony_doctor.why.log_warnings import warning_notes
 from symphony_doctor.why.mirror_link import mirror_link
-from symphony_doctor.why.operations import Operation
+from symphony_doctor.why.operations import ClientOperation
 from symphony_doctor.why.permission_link import permission_link
 from symphony_doctor.why.settings.restrictions import Restrictions, restrictions_of
 
@@ -51,11 +51,13 @@ def _servers_link(context: RequestContext) -> Iterator[Note]:
         yield from past_events(context)
     yield from gap_notes((node.name, node.server) for node in context.cluster.nodes)
     counts = Counter(result.status for result in checks_of_link(context, "servers"))
-    if not counts[Status.PASSED]:
+    if not counts[CheckStatus.PASSED]:
         yield note_that_no("check could run")
         return
     # failed checks are not counted: each is a cause, or about another request
-    summary = ", ".join(f"{counts[status]} {status}" for status in (Status.PASSED, Status.SKIPPED) if counts[status])
+    summary = ", ".join(
+        f"{counts[status]} {status}" for status in (CheckStatus.PASSED, CheckStatus.SKIPPED) if counts[status]
+    )
     yield Note(f"checks of nodes and routes: {summary}")
 
 
@@ -128,7 +130,7 @@ LINKS: Final[dict[str, Callable[[RequestContext], Iterator[Note]]]] = {
 }
 
 
-class Link(Struct, frozen=True):
+class RequestLink(Struct, frozen=True):
     """A link with its notes, the most important first."""
 
     name: str
@@ -151,13 +153,13 @@ class Link(Struct, frozen=True):
         return self.state is LinkState.NOT_SEEN and any(note.state is LinkState.PASSED for note in evidence)
 
 
-class Answer(Struct, frozen=True):
+class WhyAnswer(Struct, frozen=True):
     """The links that apply to a request, and the causes of its failure.
 
     ``causes`` begin with the cause of the first failed link, if a link has failed.
     """
 
-    links: tuple[Link, ...]
+    links: tuple[RequestLink, ...]
     causes: tuple[ReportedFinding, ...]
     setting: str = ""
     """a sentence on a setting that can explain the first cause, if that is not itself a setting"""
@@ -180,12 +182,12 @@ class Answer(Struct, frozen=True):
     def is_unproven(self) -> bool:
         """Tell whether evidence that was requested is missing."""
         for link in self.links:
-            if any(note.missing and note.missing.state is not State.NOT_ASKED for note in link.notes):
+            if any(note.missing and note.missing.state is not EvidenceState.NOT_ASKED for note in link.notes):
                 return True
         return False
 
 
-def answer_to(context: RequestContext) -> Answer:
+def answer_to(context: RequestContext) -> WhyAnswer:
     """Judge the links that can cause the user's error, or all if it is unknown, and choose the causes from their notes.
 
     A link is one thing that the request needs, such as its account or its stream. A note is one piece of evidence
@@ -200,7 +202,7 @@ def answer_to(context: RequestContext) -> Answer:
         all_notes += link.notes
     cause_notes = _ranked_causes(all_notes, restrictions)
     first_cause = cause_notes[0] if cause_notes else None
-    return Answer(
+    return WhyAnswer(
         links=tuple(links),
         causes=tuple(note.cause for note in cause_notes if note.cause),
         setting=_explaining_setting(first_cause, restrictions) if first_cause else "",
@@ -210,7 +212,7 @@ def answer_to(context: RequestContext) -> Answer:
     )
 
 
-def _complete_links(context: RequestContext, notes_by_link: dict[str, list[Note]]) -> list[Link]:
+def _complete_links(context: RequestContext, notes_by_link: dict[str, list[Note]]) -> list[RequestLink]:
     """Return the links that have notes, in the order of the request, each with its most important note first.
 
     A link counts as ruled out only if all its notes have passed. So this adds to ``notes_by_link`` an ``unchecked``
@@ -231,7 +233,7 @@ def _complete_links(context: RequestContext, notes_by_link: dict[str, list[Note]
             notes.append(unchecked_note("the client's own request was not seen to pass it"))
         notes.extend(skipped_checks(context, name))
         notes.sort(key=_rank)
-        links.append(Link(name, tuple(notes)))
+        links.append(RequestLink(name, tuple(notes)))
     return links
 
 
@@ -305,7 +307,7 @@ def _links_passed_by_doctor(context: RequestContext) -> set[str]:
     links.add("login")
 
     has_responses = bool(live.reads) and all(read.has_succeeded or read.is_not_found for read in live.reads)
-    if has_responses and context.operations == {Operation.GET}:
+    if has_responses and context.operations == {ClientOperation.GET}:
         links.add("permission")
         # If the user has quoted an error, the read has failed before, so one success does not clear these links.
         if live.reads[-1].has_succeeded and not context.complaint.error:
@@ -320,7 +322,7 @@ def _read_contradicts_not_found(context: RequestContext) -> bool:
     """
     reads = context.live.reads
     is_not_found_error = context.error.is_routine and "not found" in context.error.example
-    lacks_key_name = context.operations == {Operation.GET} and not context.complaint.entry
+    lacks_key_name = context.operations == {ClientOperation.GET} and not context.complaint.entry
     lacks_consumer_name = context.error.first_link == "consumer" and not context.complaint.consumer
     if not is_not_found_error or lacks_key_name or lacks_consumer_name:
         return False
@@ -350,7 +352,7 @@ def _rank(note: Note) -> int:
         return 0 if note.state is LinkState.FAILED else 1
     if note.is_setting:
         return 5
-    is_unrequested = note.missing is not None and note.missing.state is State.NOT_ASKED
+    is_unrequested = note.missing is not None and note.missing.state is EvidenceState.NOT_ASKED
     if note.is_unchecked or is_unrequested:
         return 4
     return 2 if note.state is LinkState.NOT_SEEN else 3

@@ -12,7 +12,7 @@ from msgspec import Struct
 
 from symphony_doctor.formats.nats.jwt import Jwt
 from symphony_doctor.why.context import RECENT_SECONDS, RequestContext
-from symphony_doctor.why.responses import Peer, clients_in
+from symphony_doctor.why.responses import ConnectedClient, clients_in
 from symphony_doctor.why.users import invalid_user_in, user_in
 
 _NEVER: Final = datetime.fromtimestamp(0, UTC)
@@ -33,7 +33,7 @@ class KnownUser(Struct, frozen=True):
     jwt: Jwt
     account: str
     involvement: Involvement
-    peer: Peer | None = None
+    peer: ConnectedClient | None = None
     is_subscriber: bool = False
 
     @property
@@ -77,7 +77,7 @@ def _subscriber_jwts(context: RequestContext) -> set[str]:
     return jwts
 
 
-def _connection_of(wanted: Jwt, connections: list[tuple[Peer, Jwt]]) -> Peer | None:
+def _connection_of(wanted: Jwt, connections: list[tuple[ConnectedClient, Jwt]]) -> ConnectedClient | None:
     """Return the first of the ``connections`` whose user has the same public key as ``wanted``, or ``None``."""
     return next((peer for peer, user in connections if user.subject == wanted.subject), None)
 
@@ -93,7 +93,7 @@ def _is_ruled_out_by_given_user(context: RequestContext, user: Jwt, *, is_subscr
     return not is_subscriber or user == sender
 
 
-def _latest_connections(context: RequestContext) -> list[tuple[Peer, Jwt]]:
+def _latest_connections(context: RequestContext) -> list[tuple[ConnectedClient, Jwt]]:
     """Return the latest open or recently closed connection of each user, with the user's decoded JWT.
 
     Only the users of the accounts that the request reaches count. They are told apart and sorted by account and name.
@@ -109,7 +109,7 @@ def _latest_connections(context: RequestContext) -> list[tuple[Peer, Jwt]]:
     return [connection_by_user[account_and_name] for account_and_name in sorted(connection_by_user)]
 
 
-def _open_and_recent_connections(context: RequestContext) -> list[Peer]:
+def _open_and_recent_connections(context: RequestContext) -> list[ConnectedClient]:
     """Return the recently closed client connections, and all open ones that were read for the request."""
     live = context.live
     peers = [peer for _, peer in clients_in(live.closed) if _is_recent(context, peer)]
@@ -118,7 +118,7 @@ def _open_and_recent_connections(context: RequestContext) -> list[Peer]:
     return peers
 
 
-def _latest_of_each_jwt(peers: list[Peer]) -> list[Peer]:
+def _latest_of_each_jwt(peers: list[ConnectedClient]) -> list[ConnectedClient]:
     """Return the latest connection that was made with each JWT, the oldest of these first.
 
     Decoding a JWT verifies its signature, which is slow, so each should be decoded only once.
@@ -133,16 +133,16 @@ def account_of(user: Jwt) -> str:
     return user.issuer_account or user.issuer
 
 
-def was_ended_for_fault(peer: Peer) -> bool:
+def was_ended_for_fault(peer: ConnectedClient) -> bool:
     """Tell whether a server has closed a connection, and not the client or the network."""
     return peer.reason not in _NORMAL_CLOSE_REASONS
 
 
-def _is_recent(context: RequestContext, peer: Peer) -> bool:
+def _is_recent(context: RequestContext, peer: ConnectedClient) -> bool:
     return peer.stop is not None and context.cluster.observed_at - peer.stop.timestamp() < RECENT_SECONDS
 
 
-def recently_disconnected(context: RequestContext) -> Iterator[tuple[str, Peer, Jwt | None]]:
+def recently_disconnected(context: RequestContext) -> Iterator[tuple[str, ConnectedClient, Jwt | None]]:
     """Yield the node, the client and the user of each connection that a server has recently ended for a fault.
 
     If the complaint names an account, or ``--as`` a user, only their connections count. The yielded user is ``None`` if
@@ -158,7 +158,7 @@ def recently_disconnected(context: RequestContext) -> Iterator[tuple[str, Peer, 
             yield node, peer, user
 
 
-def _is_health_check(peer: Peer) -> bool:
+def _is_health_check(peer: ConnectedClient) -> bool:
     """Tell whether a connection has sent neither a name nor a JWT, like that of a check of the port."""
     return not peer.name and not peer.jwt
 
@@ -180,7 +180,7 @@ def _signing_accounts(context: RequestContext, user: Jwt) -> list[str]:
     return [account.key for account in accounts if user.issuer in {account.key, *account.token.signing_keys}]
 
 
-def refused_users_without_account(context: RequestContext) -> Iterator[tuple[str, Peer, Jwt]]:
+def refused_users_without_account(context: RequestContext) -> Iterator[tuple[str, ConnectedClient, Jwt]]:
     """Yield the node, the client and the user of each recently refused login whose user belongs to no known account.
 
     The latest refusal comes first. Yield nothing if no account was read, because all users would then seem unknown.
@@ -195,12 +195,12 @@ def refused_users_without_account(context: RequestContext) -> Iterator[tuple[str
             yield node, peer, user
 
 
-def _closed_at(node_and_peer: tuple[str, Peer]) -> datetime:
+def _closed_at(node_and_peer: tuple[str, ConnectedClient]) -> datetime:
     _, peer = node_and_peer
     return peer.stop or _NEVER
 
 
-def refused_invalid_jwts(context: RequestContext) -> Iterator[tuple[str, Peer, str]]:
+def refused_invalid_jwts(context: RequestContext) -> Iterator[tuple[str, ConnectedClient, str]]:
     """Yield node, client and fault of each recent refused login with an invalid JWT that names the account."""
     for node, peer in clients_in(context.live.closed):
         if peer.is_refused and _is_recent(context, peer) and (invalid := invalid_user_in(peer.jwt)):

@@ -17,7 +17,7 @@ from symphony_doctor.model.subjects import overlap, own_subjects
 from symphony_doctor.why.entry_names import entry_in
 from symphony_doctor.why.pasted_secrets import MASK
 
-LONGEST: Final = 4000
+MAX_ERROR_CHARACTERS: Final = 4000
 """The most characters of one error."""
 
 _MASKED_WORD: Final = lazy_pattern(rf"(?<![\w.$-])[\w.$-]*(?:{re.escape(MASK)}|{FINGERPRINT.pattern})[\w.$*>-]*")
@@ -67,7 +67,7 @@ class Complaint(Struct, frozen=True):
         return bool(self.bucket) or self.stream.startswith(("KV_", "OBJ_"))
 
     @property
-    def stream_words(self) -> str:
+    def stream_label(self) -> str:
         """Return ``stream NAME``, followed by the bucket that the client knows it as."""
         is_of_bucket = self.bucket and self.bucket != self.stream
         return f"stream {self.stream} (bucket {self.bucket})" if is_of_bucket else f"stream {self.stream}"
@@ -80,7 +80,7 @@ class Complaint(Struct, frozen=True):
     def with_names_in(self, text: str) -> Complaint:
         """Return a copy with the names that a text contains. Names that are already set stay."""
         # drop each word with a masked secret, so that its remainder is not mistaken for a name
-        text = _MASKED_WORD.sub(",", text[:LONGEST])
+        text = _MASKED_WORD.sub(",", text[:MAX_ERROR_CHARACTERS])
         new_names = {kind: name for kind, name in _names_in(text).items() if not getattr(self, kind)}
         if self.bucket:
             # a given bucket already determines the stream

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from symphony_doctor.formats.nats.api_responses import Group
+from symphony_doctor.formats.nats.api_responses import RaftGroupInfo
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
 from symphony_doctor.model.jetstream import Consumer
 from symphony_doctor.model.lookup import reported_consumers
@@ -51,7 +51,7 @@ def _as_consumer_state(consumer: Consumer) -> ConsumerState:
     return ConsumerState(
         name=consumer.name,
         config={"max_ack_pending": consumer.limit, "filter_subjects": filters},
-        cluster=Group(leader=consumer.leader),
+        cluster=RaftGroupInfo(leader=consumer.leader),
         num_pending=consumer.waiting,
         num_ack_pending=consumer.unacknowledged,
         push_bound=consumer.has_client,

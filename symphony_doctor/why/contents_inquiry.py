@@ -13,7 +13,7 @@ from symphony_doctor.formats.nats.known_errors import KnownError
 from symphony_doctor.model import retention
 from symphony_doctor.model.evidence import Evidence, Missing, Seen
 from symphony_doctor.model.jetstream import StreamState
-from symphony_doctor.why.stored import Contents, Revision, StreamInfo
+from symphony_doctor.why.stored import Contents, Revision, StreamInfoWithSubjects
 from symphony_doctor.why.stream_reader import StreamReader
 
 _MAX_SAMPLES: Final = 48
@@ -69,7 +69,7 @@ async def read_contents(reader: StreamReader, subject: str, *, is_full: bool) ->
 
 
 async def _with_object_descriptions(
-    reader: StreamReader, info: StreamInfo, contents: Contents, counts_by_subject: dict[str, int]
+    reader: StreamReader, info: StreamInfoWithSubjects, contents: Contents, counts_by_subject: dict[str, int]
 ) -> Contents:
     """Return the contents of an object store with the descriptions of its objects as samples, up to a limit.
 
@@ -83,7 +83,7 @@ async def _with_object_descriptions(
     return replace(contents, orphan_age=orphan_age)
 
 
-async def _orphan_age(reader: StreamReader, info: StreamInfo, contents: Contents) -> float | None:
+async def _orphan_age(reader: StreamReader, info: StreamInfoWithSubjects, contents: Contents) -> float | None:
     """Return the seconds since the last chunk of the largest upload that belongs to no object, if that is known."""
     largest_upload_subjects = [subject for subject, _ in contents.orphaned_chunks().most_common(1)]
     last_chunks = await _last_messages(reader, largest_upload_subjects)
@@ -91,7 +91,7 @@ async def _orphan_age(reader: StreamReader, info: StreamInfo, contents: Contents
 
 
 async def _read_samples(
-    reader: StreamReader, info: StreamInfo, counts_by_subject: Evidence[dict[str, int]]
+    reader: StreamReader, info: StreamInfoWithSubjects, counts_by_subject: Evidence[dict[str, int]]
 ) -> tuple[Revision, ...]:
     """Return sample messages from all over a stream, as far as they are needed to tell what fills it.
 

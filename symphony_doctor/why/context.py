@@ -14,7 +14,7 @@ from symphony_doctor.formats.nats.known_errors import KnownError
 from symphony_doctor.model.check import is_of_family
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
-from symphony_doctor.model.finding import Finding, Severity, Subject, account_of, advised
+from symphony_doctor.model.finding import Finding, Severity, Subject, account_of, remedy_from_advice
 from symphony_doctor.model.jetstream import Stream
 from symphony_doctor.model.lookup import account_name, items_of
 from symphony_doctor.model.report import Report, ReportedFinding
@@ -22,7 +22,7 @@ from symphony_doctor.model.traits import RequestEffect
 from symphony_doctor.model.words import cut_middle
 from symphony_doctor.sources.node.tokens import token_of
 from symphony_doctor.why.complaint import Complaint
-from symphony_doctor.why.operations import Operation, possible_operations
+from symphony_doctor.why.operations import ClientOperation, possible_operations
 from symphony_doctor.why.responses import LiveEvidence, clients_in
 from symphony_doctor.why.users import user_in
 
@@ -81,7 +81,7 @@ def fault_note(title: str, fix: str, detail: str = "", node: str = "", *, is_sur
         subject=Subject("request", title),
         nodes=(node,) if node else (),
         evidence=(),
-        remedies=(advised(fix),),
+        remedies=(remedy_from_advice(fix),),
     )
     cause = ReportedFinding(
         id="",
@@ -161,7 +161,7 @@ class RequestContext(Struct, frozen=True):
         return self.cluster.stream(self.complaint.account, self.complaint.stream)
 
     @property
-    def operations(self) -> frozenset[Operation]:
+    def operations(self) -> frozenset[ClientOperation]:
         """Return the operations that the complaint can be about."""
         return possible_operations(self.complaint, self.error)
 

@@ -22,7 +22,14 @@ from symphony_doctor.why.context import (
 )
 from symphony_doctor.why.entry_inquiry import origins_of
 from symphony_doctor.why.entry_link import age_of, label_of, now_of
-from symphony_doctor.why.stored import BucketEntry, DirectRead, Operation, OriginEntry, Revision, StreamInfo
+from symphony_doctor.why.stored import (
+    BucketEntry,
+    DirectRead,
+    EntryOperation,
+    OriginEntry,
+    Revision,
+    StreamInfoWithSubjects,
+)
 
 _COPY_SECONDS: Final = 5.0
 """Seconds in which a healthy replica or mirror gets a message."""
@@ -50,7 +57,7 @@ def _describe_revision(sequence: int) -> str:
     return f"revision {sequence}" if sequence else "no message"
 
 
-def _compare_replicas(context: RequestContext, entry: BucketEntry, info: StreamInfo) -> Iterator[Note]:
+def _compare_replicas(context: RequestContext, entry: BucketEntry, info: StreamInfoWithSubjects) -> Iterator[Note]:
     """Yield whether all replicas of a bucket return the same revision of the key as its leader.
 
     The evidence is a series of direct gets, to each of which a random replica has responded. A follower that none of
@@ -78,7 +85,7 @@ def _compare_replicas(context: RequestContext, entry: BucketEntry, info: StreamI
         yield from _compare_last_sequences(context, entry, last_revision, unreached_followers)
 
 
-def _unreached_followers(entry: BucketEntry, info: StreamInfo) -> list[str]:
+def _unreached_followers(entry: BucketEntry, info: StreamInfoWithSubjects) -> list[str]:
     """Return the sorted followers of a bucket that have not responded to any direct get from their replica.
 
     A reply that names another stream came from a mirror, and does not count. A reply without a message names no stream.
@@ -87,7 +94,7 @@ def _unreached_followers(entry: BucketEntry, info: StreamInfo) -> list[str]:
     return sorted(replica.name for replica in info.cluster.replicas if replica.name not in reached_servers)
 
 
-def _describe_agreement(info: StreamInfo, unreached_followers: list[str], sequence: int) -> str:
+def _describe_agreement(info: StreamInfoWithSubjects, unreached_followers: list[str], sequence: int) -> str:
     """Return a clause which says that the leader and the followers that were reached all return one revision."""
     leader = info.cluster.leader or "its server"
     followers = (replica.name for replica in info.cluster.replicas)
@@ -232,7 +239,7 @@ def _judge_uncopied_revision(
     now = now_of(context, entry)
     if original.stored_at + _COPY_SECONDS > now:
         return unchecked_note(f"{origin_label} has just changed it, so the copy was not compared")
-    if entry.last.get() is None and original.operation is not Operation.WRITTEN:
+    if entry.last.get() is None and original.operation is not EntryOperation.WRITTEN:
         return Note(f"{original.operation} in {origin_label} {age_of(original, now)}")
     return _behind_origin(context, entry, origin_label, original, copied_sequence)
 
@@ -243,7 +250,7 @@ def _ahead_of_origin(context: RequestContext, entry: BucketEntry, origin_label: 
     That is a possible cause only if the bucket's leader has returned a value, and not a delete marker.
     """
     copy = entry.last.get()
-    has_value = copy is not None and copy.operation is Operation.WRITTEN
+    has_value = copy is not None and copy.operation is EntryOperation.WRITTEN
     if not (has_value and entry.is_from_leader):
         return Note(f"{origin_label} has {_describe_revision(original_sequence)}")
     title = f"{entry.stream} has a value of {label_of(context)} that {origin_label} does not have"

@@ -15,10 +15,10 @@ from symphony_doctor.why.entry_names import is_valid_key, name_in, subject_of
 from symphony_doctor.why.stored import (
     BucketEntry,
     DirectRead,
-    Operation,
+    EntryOperation,
     OriginEntry,
     Revision,
-    StreamInfo,
+    StreamInfoWithSubjects,
     Transform,
     Upstream,
 )
@@ -79,7 +79,7 @@ async def read_entry(complaint: Complaint, cluster: Cluster, open_reader: OpenRe
 
 async def _find_bucket(
     reader: StreamReader, complaint: Complaint, cluster: Cluster
-) -> tuple[StreamReader, Evidence[StreamInfo]]:
+) -> tuple[StreamReader, Evidence[StreamInfoWithSubjects]]:
     """Return the reader of the complaint's bucket, and the bucket's state with the message count of the key or object.
 
     If the diagnosis has not seen the bucket, its stream was only guessed to be KV_NAME. If the state of that stream is
@@ -87,7 +87,7 @@ async def _find_bucket(
     """
     name = complaint.entry
     # an invalid key cannot be stored, so it counts as not found without a request
-    info: Evidence[StreamInfo] = Missing.of(Reason.NOT_FOUND, f"key {name}")
+    info: Evidence[StreamInfoWithSubjects] = Missing.of(Reason.NOT_FOUND, f"key {name}")
     if complaint.object or is_valid_key(name):
         info = await reader.info(_in_any_bucket(subject_of(reader.stream, name)))
 
@@ -125,7 +125,7 @@ def _in_any_bucket(subject: str) -> str:
     return f"{kind}.*.{rest}"
 
 
-def _stored_subject(stream: str, name: str, info: StreamInfo) -> str:
+def _stored_subject(stream: str, name: str, info: StreamInfoWithSubjects) -> str:
     """Return the subject under which a bucket's stream stores the key or the object ``name``.
 
     Usually the subject has the bucket's own name, but a mirror can keep the subjects of its origin. ``info`` lists the
@@ -143,7 +143,9 @@ def _stored_subject(stream: str, name: str, info: StreamInfo) -> str:
     return subject_of(mirror.name, name) if keeps_origin_subjects else usual_subject
 
 
-async def _last_if_listed(reader: StreamReader, subject: str, info: StreamInfo) -> Evidence[Revision | None]:
+async def _last_if_listed(
+    reader: StreamReader, subject: str, info: StreamInfoWithSubjects
+) -> Evidence[Revision | None]:
     """Return the last message of a subject; ``None`` if ``info`` does not list the subject."""
     if subject not in info.state.subjects:
         # a server would count the request for a missing message as an error of the account
@@ -175,7 +177,7 @@ async def _read_last(reader: StreamReader, subject: str) -> Evidence[Revision | 
     return last
 
 
-async def _read_details(reader: StreamReader, entry: BucketEntry, info: StreamInfo) -> None:
+async def _read_details(reader: StreamReader, entry: BucketEntry, info: StreamInfoWithSubjects) -> None:
     """Add to an entry its earlier revisions, and for an object whether its link target or its chunks exist.
 
     If the bucket has no message for the entry, add the names of its other entries instead, to suggest similar ones.
@@ -198,7 +200,7 @@ async def _read_details(reader: StreamReader, entry: BucketEntry, info: StreamIn
         entry.stored_chunks = await _count_chunks(reader, last, description.chunk_subject)
 
 
-async def _read_entry_names(reader: StreamReader, info: StreamInfo) -> Evidence[list[str]]:
+async def _read_entry_names(reader: StreamReader, info: StreamInfoWithSubjects) -> Evidence[list[str]]:
     """Read the names of the keys or objects in a bucket."""
     subjects = await reader.subjects(info)
     if isinstance(subjects, Missing):
@@ -243,10 +245,10 @@ async def _has_object(store: StreamReader, name: str) -> Evidence[bool]:
     last = await _last_if_listed(store, _stored_subject(store.stream, name, info.value), info.value)
     if isinstance(last, Missing):
         return last
-    return Seen(last.value is not None and last.value.operation is Operation.WRITTEN, last.where)
+    return Seen(last.value is not None and last.value.operation is EntryOperation.WRITTEN, last.where)
 
 
-async def _read_replicas(reader: StreamReader, entry: BucketEntry, subject: str, info: StreamInfo) -> None:
+async def _read_replicas(reader: StreamReader, entry: BucketEntry, subject: str, info: StreamInfoWithSubjects) -> None:
     """Ask the replicas for the key with direct gets, and set ``entry.direct_reads`` to their results.
 
     If a result differs from the leader's revision, the gets are repeated. If the replicas cannot be asked or compared,
@@ -268,7 +270,7 @@ async def _read_replicas(reader: StreamReader, entry: BucketEntry, subject: str,
 
 
 async def _repeat_direct_reads(
-    reader: StreamReader, entry: BucketEntry, subject: str, info: StreamInfo
+    reader: StreamReader, entry: BucketEntry, subject: str, info: StreamInfoWithSubjects
 ) -> Evidence[list[DirectRead]]:
     """Give the replicas time to catch up, then repeat the direct gets of a key and return their results.
 
@@ -303,7 +305,7 @@ def _reads_older_than(expected_last: Revision | None, reads: Seen[list[DirectRea
 
 
 async def _direct_reads(
-    reader: StreamReader, subject: str, info: StreamInfo, last: Revision | None
+    reader: StreamReader, subject: str, info: StreamInfoWithSubjects, last: Revision | None
 ) -> Evidence[list[DirectRead]]:
     """Send direct gets of a subject until each online replica has responded, or a limit is reached.
 
@@ -332,7 +334,12 @@ def _max_direct_reads(replica_count: int, last: Revision | None) -> int:
 
 
 async def _read_origins(
-    entry: BucketEntry, subject: str, info: StreamInfo, account: str, cluster: Cluster, open_reader: OpenReader
+    entry: BucketEntry,
+    subject: str,
+    info: StreamInfoWithSubjects,
+    account: str,
+    cluster: Cluster,
+    open_reader: OpenReader,
 ) -> None:
     """Add to ``entry.origins`` the key's last revision in each stream that its bucket mirrors or sources.
 

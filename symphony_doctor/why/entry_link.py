@@ -10,7 +10,7 @@ from typing import Final
 from symphony_doctor.model.command import doctor_command
 from symphony_doctor.model.evidence import Missing, Seen
 from symphony_doctor.model.lookup import items_of
-from symphony_doctor.model.sizes import size_words
+from symphony_doctor.model.sizes import format_size
 from symphony_doctor.model.timing import NANOSECONDS
 from symphony_doctor.model.words import cut_middle, plural
 from symphony_doctor.reports._words import clock, duration
@@ -27,8 +27,8 @@ from symphony_doctor.why.context import (
 )
 from symphony_doctor.why.entry_names import is_valid_key
 from symphony_doctor.why.operations import NO_MESSAGE
-from symphony_doctor.why.settings.model import Unit, value_words
-from symphony_doctor.why.stored import BucketEntry, InfoConfig, ObjectDescription, Operation, Revision
+from symphony_doctor.why.settings.model import ValueUnit, format_setting_value
+from symphony_doctor.why.stored import BucketEntry, EntryOperation, InfoConfig, ObjectDescription, Revision
 
 _WRONG_LAST_SEQUENCE: Final = 10071
 
@@ -38,10 +38,10 @@ _EXPIRY_DELAY_SECONDS: Final = 10.0
 _MAX_SHOWN_REVISIONS: Final = 3
 _MAX_NAME_CHARACTERS: Final = 100
 _REMOVALS: Final = {
-    Operation.DELETED: "was deleted by a client",
-    Operation.PURGED: "was purged by a client",
-    Operation.EXPIRED: "expired",
-    Operation.REMOVED: "was removed by a purge or a delete in its stream",
+    EntryOperation.DELETED: "was deleted by a client",
+    EntryOperation.PURGED: "was purged by a client",
+    EntryOperation.EXPIRED: "expired",
+    EntryOperation.REMOVED: "was removed by a purge or a delete in its stream",
 }
 
 
@@ -131,7 +131,7 @@ def _judge_last_revision(context: RequestContext, entry: BucketEntry) -> Iterato
         yield fault_note(title, fix, "A server also returns 'not found' for a message that is damaged.")
     elif last is None:
         yield _absent_entry_note(context, entry)
-    elif last.operation is Operation.WRITTEN:
+    elif last.operation is EntryOperation.WRITTEN:
         yield from _judge_present_entry(context, entry, last)
     else:
         yield _removed_entry_note(context, entry, last)
@@ -199,7 +199,7 @@ def _possible_removals(entry: BucketEntry) -> str:
         )
     causes = []
     if config.max_age:
-        causes.append(f"max_age ({value_words(config.max_age, Unit.NANOSECONDS)})")
+        causes.append(f"max_age ({format_setting_value(config.max_age, ValueUnit.NANOSECONDS)})")
     if config.allow_msg_ttl:
         causes.append("its TTL")
     causes.append("a purge or a limit")
@@ -216,8 +216,8 @@ def _removed_entry_note(context: RequestContext, entry: BucketEntry, marker: Rev
     capitalised_label = label[0].upper() + label[1:]
     title = f"{capitalised_label} {_REMOVALS[marker.operation]} {age_of(marker, now)}"
 
-    has_expired = marker.operation is Operation.EXPIRED
-    is_marker_of_client = marker.operation in {Operation.DELETED, Operation.PURGED}
+    has_expired = marker.operation is EntryOperation.EXPIRED
+    is_marker_of_client = marker.operation in {EntryOperation.DELETED, EntryOperation.PURGED}
     max_age = entry.info.value.config.max_age if isinstance(entry.info, Seen) else 0
     detail = f"The marker is revision {marker.sequence} of {clock(marker.stored_at)} UTC."
     if is_marker_of_client and not _is_object(context):
@@ -233,7 +233,7 @@ def _fix_for_removed_entry(entry: BucketEntry, *, has_expired: bool) -> str:
     """Return the advice for a removed key or object: how to keep it from expiring, or where its old value is."""
     if has_expired:
         return "Write it again. To keep it, let its client write it before its TTL or the bucket's max_age ends"
-    earlier_values = [revision for revision in entry.earlier if revision.operation is Operation.WRITTEN]
+    earlier_values = [revision for revision in entry.earlier if revision.operation is EntryOperation.WRITTEN]
     if earlier_values:
         return (
             f"If this is not intended, write it again. "
@@ -290,11 +290,11 @@ def _describe_value(entry: BucketEntry, last: Revision, expires_at: float, now: 
     description = last.description
     facts = [f"revision {last.sequence} written {age_of(last, now)}"]
     if description is None:
-        facts.append(size_words(last.size))
+        facts.append(format_size(last.size))
     elif description.link_bucket:
         facts.append(f"a link to {_describe_link_target(description)}")
     else:
-        facts.append(size_words(description.size))
+        facts.append(format_size(description.size))
     if description is not None and isinstance(entry.stored_chunks, Seen):
         facts.append(f"{entry.stored_chunks.value} of {plural(description.chunks, 'chunk')}")
     if now < expires_at < math.inf:

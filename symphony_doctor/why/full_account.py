@@ -7,7 +7,7 @@ from typing import Final
 from symphony_doctor.model import retention
 from symphony_doctor.model.command import shell_line
 from symphony_doctor.model.jetstream import Stream, StreamState
-from symphony_doctor.model.sizes import size_words
+from symphony_doctor.model.sizes import format_size
 from symphony_doctor.why.context import RequestContext
 from symphony_doctor.why.existence import gaps_in_streams, unanswered_streams
 from symphony_doctor.why.full_stream import Filling, filling_of
@@ -33,7 +33,7 @@ def filling_of_account(context: RequestContext, *, is_file: bool, replicas: int)
         return Filling("", "Remove data that is not needed")
 
     states.sort(key=_replicated_bytes, reverse=True)
-    labels = [f"{state.config.name} ({size_words(_replicated_bytes(state))})" for state in states[:_MAX_NAMED]]
+    labels = [f"{state.config.name} ({format_size(_replicated_bytes(state))})" for state in states[:_MAX_NAMED]]
     qualifier = "" if are_all_seen else " that were seen"
     detail = f"The largest streams{qualifier}: {', '.join(labels)}."
 

@@ -16,7 +16,7 @@ from symphony_doctor.model.evidence import Missing, Seen
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.jetstream import StreamState, own_name
 from symphony_doctor.model.lookup import items_of
-from symphony_doctor.model.sizes import size_words
+from symphony_doctor.model.sizes import format_size
 from symphony_doctor.model.subjects import covers
 from symphony_doctor.model.words import cut_middle, first_few, plural
 from symphony_doctor.reports._words import duration
@@ -26,7 +26,7 @@ from symphony_doctor.why.context import Note, RequestContext, fault_note, unseen
 from symphony_doctor.why.entry_names import has_wildcard, name_in
 from symphony_doctor.why.responses import ConsumerState
 from symphony_doctor.why.settings.table import kinds_that_cause
-from symphony_doctor.why.stored import Contents, Operation
+from symphony_doctor.why.stored import Contents, EntryOperation
 
 _NOTABLE_SHARE: Final = 0.2
 """The share of a stream above which something counts as filling it."""
@@ -110,9 +110,8 @@ def _full_stream_title(state: StreamState, limit: str) -> str:
     if limit == "max_msgs":
         return f"Stream {state.config.name} is full: {state.messages:,} of {maximum:,} messages (max_msgs)"
     condition = "is full" if retention.reached_limit(state) else "has little room"
-    return (
-        f"Stream {state.config.name} {condition}: {size_words(state.stored_bytes)} of {size_words(maximum)} (max_bytes)"
-    )
+    usage = f"{format_size(state.stored_bytes)} of {format_size(maximum)}"
+    return f"Stream {state.config.name} {condition}: {usage} (max_bytes)"
 
 
 def _has_given_up(context: RequestContext) -> bool:
@@ -331,7 +330,7 @@ def _delete_marker_filling(state: StreamState, contents: Contents, limit: str) -
     That share is estimated from sampled messages. ``limit`` is ``max_bytes`` or ``max_msgs``, whichever is reached.
     """
     samples = contents.samples
-    markers = [sample for sample in samples if sample.operation is not Operation.WRITTEN]
+    markers = [sample for sample in samples if sample.operation is not EntryOperation.WRITTEN]
     marker_share = len(markers) / max(1, len(samples))
     has_one_message_per_key = state.messages == contents.subject_count
     if limit == "max_bytes" and markers and has_one_message_per_key:
@@ -376,7 +375,7 @@ def _object_store_filling(state: StreamState, contents: Contents) -> Filling | N
     if filling := _surplus_uploads_filling(subjects):
         return filling
 
-    deleted_objects = [sample for sample in contents.samples if sample.operation is not Operation.WRITTEN]
+    deleted_objects = [sample for sample in contents.samples if sample.operation is not EntryOperation.WRITTEN]
     if deleted_objects and len(deleted_objects) >= _NOTABLE_SHARE * state.messages:
         detail = f"{len(deleted_objects):,} of its {state.messages:,} messages describe deleted objects."
         return Filling(detail, "Copy the objects to a new store: a deleted object keeps its description")
@@ -413,7 +412,9 @@ def _largest_objects(contents: Contents) -> Filling | None:
     if not sizes:
         return None
     largest = sorted(sizes, key=lambda subject_and_size: subject_and_size[1], reverse=True)[:_MAX_NAMED]
-    labels = [f"{cut_middle(name_in(subject), _MAX_NAME_CHARACTERS)} ({size_words(size)})" for subject, size in largest]
+    labels = [
+        f"{cut_middle(name_in(subject), _MAX_NAME_CHARACTERS)} ({format_size(size)})" for subject, size in largest
+    ]
     among = "" if contents.has_all_descriptions else f" of {len(contents.samples):,} that were read"
     fix = f"Delete the objects that are not needed. {doctor_command('backup save')} keeps a copy"
     return Filling(f"The largest objects{among}: {', '.join(labels)}.", fix)

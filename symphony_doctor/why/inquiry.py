@@ -46,11 +46,11 @@ from symphony_doctor.why.responses import (
     ConsumerState,
     Event,
     Hop,
+    ImportOrExport,
     LiveEvidence,
     Response,
-    Share,
     answered,
-    parsed,
+    decode_or_none,
     subscriptions_in,
 )
 from symphony_doctor.why.stored_inquiry import StoredInquiry
@@ -66,7 +66,7 @@ _MAX_HOPS = 8
 _MAX_CLIENTS = 200
 
 
-class Inquiry:
+class RequestInquiry:
     """The requests about one complaint. Responses are added to ``live``; ``stack`` closes the connections."""
 
     def __init__(self, request: Request, cluster: Cluster, live: LiveEvidence, stack: AsyncExitStack) -> None:
@@ -411,7 +411,7 @@ class Inquiry:
         for exporter in exporters[:_MAX_HOPS]:
             await self._read_account(exporter)
 
-    def _relevant_imports(self, complaint: Complaint) -> list[Share]:
+    def _relevant_imports(self, complaint: Complaint) -> list[ImportOrExport]:
         """Return the imports in the JWT of the complaint's account that overlap the request's subject.
 
         If the complaint's stream copies from another account, return all imports. Those of the consumer API come
@@ -572,7 +572,7 @@ async def _call(client: Client, subject: str, /, **options: object) -> Evidence[
     """Send the options as a JSON request. Return the response without its envelope, or the reason for a failure."""
     try:
         reply = await client.request(subject, msgspec.json.encode(options))
-        response = parsed(reply.data, Response)
+        response = decode_or_none(reply.data, Response)
     except StepError as error:
         return error.failure
     if response is None:
@@ -584,7 +584,7 @@ async def _read_usage(client: Client) -> Evidence[AccountUsage]:
     """Request the JetStream usage and limits of a client's account."""
     try:
         reply = await client.request(ACCOUNT_INFO)
-        usage = parsed(reply.data, AccountUsage)
+        usage = decode_or_none(reply.data, AccountUsage)
     except StepError as error:
         return error.failure
     if usage is not None and usage.error and usage.error.err_code == NOT_ENABLED_FOR_ACCOUNT:
@@ -604,7 +604,7 @@ async def _trace(client: Client, subject: str) -> Evidence[list[Event]]:
 
     def add_report(data: bytes) -> bool:
         """Keep the trace report of one server, and return whether all servers have reported."""
-        new_report = parsed(data, Response) or Response()
+        new_report = decode_or_none(data, Response) or Response()
         reports.append(new_report)
         events.extend(new_report.events)
         # the report of the first server, which got the message from the client, can come last

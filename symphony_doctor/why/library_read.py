@@ -19,7 +19,7 @@ from symphony_doctor.why.complaint import Complaint
 from symphony_doctor.why.context import Note, RequestContext, fault_note, possible_cause, unchecked_note
 from symphony_doctor.why.history import recent_changes
 from symphony_doctor.why.operations import NO_CONSUMER, NO_MESSAGE, NO_STREAM, is_read_api, library_reads
-from symphony_doctor.why.responses import LiveEvidence, Read, parsed
+from symphony_doctor.why.responses import LiveEvidence, Read, decode_or_none
 
 DOMAIN_FIX: Final = "Check that a server has this jetstream.domain, or remove the domain from the client"
 
@@ -58,7 +58,7 @@ async def send_reads(client: Client, complaint: Complaint, cluster: Cluster, liv
         if not read.has_succeeded:
             return
         if subject == f"$JS.API.STREAM.INFO.{complaint.stream}":
-            stream_info = parsed(reply.data, _Response) or _Response()
+            stream_info = decode_or_none(reply.data, _Response) or _Response()
             live.stream_config = stream_info.config
 
 
@@ -126,7 +126,7 @@ def _describe_reply(subject: str, reply: Message) -> Read:
         return Read(subject, status, is_refused=not is_not_found, is_not_found=is_not_found)
     if ".DIRECT.GET." in subject:
         return Read(subject, f"a message of {plural(len(reply.data), 'byte')}")
-    return _describe_json_response(subject, parsed(reply.data, _Response) or _Response())
+    return _describe_json_response(subject, decode_or_none(reply.data, _Response) or _Response())
 
 
 def _describe_json_response(subject: str, response: _Response) -> Read:

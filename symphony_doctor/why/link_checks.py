@@ -9,7 +9,7 @@ from typing import Final
 from symphony_doctor.model.check import is_of_family
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.reason import Reason
-from symphony_doctor.model.report import CheckResult, ReportedFinding, Status
+from symphony_doctor.model.report import CheckResult, CheckStatus, ReportedFinding
 from symphony_doctor.model.traits import RequestEffect
 from symphony_doctor.model.words import first_few
 from symphony_doctor.why.context import LinkState, Note, RequestContext, unchecked_note
@@ -31,12 +31,12 @@ def checks_of_link(context: RequestContext, link: str) -> list[CheckResult]:
 
 def _is_unrequested(result: CheckResult) -> bool:
     """Tell whether a check was skipped only for evidence that is optional or does not exist."""
-    return result.status is Status.SKIPPED and bool(result.gaps) and not _reasons_of_skipping(result)
+    return result.status is CheckStatus.SKIPPED and bool(result.gaps) and not _reasons_of_skipping(result)
 
 
 def _reasons_of_skipping(result: CheckResult) -> list[str]:
     """Return why a check has crashed or lacks evidence. Optional evidence, and proven absences, do not count."""
-    if result.status is Status.CRASHED:
+    if result.status is CheckStatus.CRASHED:
         return [result.reason]
     lacking = (gap.missing for gap in result.gaps if not gap.missing.is_absence)
     return sorted({missing.why for missing in lacking if missing.reason not in _ONLY_ON_REQUEST})

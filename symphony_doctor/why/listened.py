@@ -13,7 +13,7 @@ from symphony_doctor.model import retention
 from symphony_doctor.model.lookup import items_of
 from symphony_doctor.why.complaint import Complaint
 from symphony_doctor.why.context import RequestContext
-from symphony_doctor.why.responses import Event, parsed
+from symphony_doctor.why.responses import Event, decode_or_none
 
 _MAX_DEPTH: Final = 20
 """Levels of JSON. Any client can send more, and no configuration has them."""
@@ -62,7 +62,7 @@ def _parse_declaration(request: Event) -> Declaration | None:
     _, _, text = request.request.rpartition("\r\n\r\n")
     if _nesting_depth(text) > _MAX_DEPTH:
         return None
-    body = parsed(text, dict[str, Any]) or {}
+    body = decode_or_none(text, dict[str, Any]) or {}
     is_refused = bool(request.error)
     if re.match(r"\$JS\.API\.STREAM\.(CREATE|UPDATE)\.", request.subject):
         return Declaration(body, is_of_stream=True, is_refused=is_refused)

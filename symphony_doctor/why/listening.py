@@ -21,11 +21,11 @@ from symphony_doctor.sources.nats.connection import OWN_NAME
 from symphony_doctor.sources.nats.credentials import Credentials
 from symphony_doctor.sources.nats.own_users import USER_INFO
 from symphony_doctor.why.complaint import Complaint
-from symphony_doctor.why.inquiry import NO_USER, Inquiry
-from symphony_doctor.why.operations import Operation, possible_operations
+from symphony_doctor.why.inquiry import NO_USER, RequestInquiry
+from symphony_doctor.why.operations import ClientOperation, possible_operations
 from symphony_doctor.why.pull_counts import Counters, count_unreceived, counted_pulls, read_counters
-from symphony_doctor.why.pull_watch import PULLS, StreamWatch, requests_about
-from symphony_doctor.why.responses import Event, Listened, LiveEvidence, Response, answered, parsed
+from symphony_doctor.why.pull_watch import PULLS, PullWatch, requests_about
+from symphony_doctor.why.responses import Event, Listened, LiveEvidence, Response, answered, decode_or_none
 from symphony_doctor.why.settings.table import kinds_that_cause
 from symphony_doctor.why.stream_reader import headers_in
 from symphony_doctor.why.write_watch import INBOXES, WriteWatch, needed_subjects
@@ -57,7 +57,7 @@ class _Advisories:
         """the reason why some may have been missed"""
         self.has_changes = False
         """a stream or a consumer was created or deleted, or has elected a leader"""
-        self.watches: list[StreamWatch | WriteWatch] = []
+        self.watches: list[PullWatch | WriteWatch] = []
         """the watchers of a stream's pulls and writes, which learn of new and deleted consumers from the advisories"""
 
     async def subscribe(self, client: Client) -> None:
@@ -81,7 +81,7 @@ class _Advisories:
 
     def _receive(self, message: Message) -> None:
         """Pass an advisory to the watches, and keep it if it is relevant. Ignore those on the doctor's own requests."""
-        event = parsed(message.data, Event) or Event()
+        event = decode_or_none(message.data, Event) or Event()
         if event.client.name.startswith(OWN_NAME):
             return
         if event.type.endswith(_CHANGES):
@@ -95,7 +95,7 @@ class _Advisories:
 
         Of an API response in the advisory, only the error text is kept.
         """
-        response = parsed(event.response, Response) or Response()
+        response = decode_or_none(event.response, Response) or Response()
         error = response.error
         is_worth_keeping = error or event.type.endswith(_LOSSES) or event.action == "delete"
         if not is_worth_keeping:
@@ -110,7 +110,11 @@ class _Advisories:
 
 
 async def listen_to(
-    inquiry: Inquiry, complaint: Complaint, given: Credentials | None, seconds: float, announce: Callable[[str], None]
+    inquiry: RequestInquiry,
+    complaint: Complaint,
+    given: Credentials | None,
+    seconds: float,
+    announce: Callable[[str], None],
 ) -> None:
     """Watch an account for some seconds while its user tries again, and record the results in ``inquiry.live``.
 
@@ -143,7 +147,7 @@ async def listen_to(
 
 
 async def _count_pulls(
-    inquiry: Inquiry,
+    inquiry: RequestInquiry,
     complaint: Complaint,
     listened: Listened,
     start_counters: tuple[Counters, Counters],
@@ -175,7 +179,7 @@ def _declaration_subjects(stream: str) -> tuple[str, ...]:
     )
 
 
-async def _watch_declarations(inquiry: Inquiry, complaint: Complaint, listened: Listened) -> None:
+async def _watch_declarations(inquiry: RequestInquiry, complaint: Complaint, listened: Listened) -> None:
     """Record in ``listened``, from now on, the account's requests that create or update the stream or its consumers.
 
     They are watched in the system account, through which all API requests pass. The servers subscribe to these subjects
@@ -184,7 +188,7 @@ async def _watch_declarations(inquiry: Inquiry, complaint: Complaint, listened: 
 
     def keep_if_of_account(message: Message) -> None:
         request_info = headers_in(message.headers).get("Nats-Request-Info", "")
-        sender = parsed(request_info, _Sender) or _Sender()
+        sender = decode_or_none(request_info, _Sender) or _Sender()
         if sender.acc == complaint.account:
             listened.declarations.append(Event(subject=message.subject, request=message.data.decode(errors="replace")))
 
@@ -197,7 +201,7 @@ async def _watch_declarations(inquiry: Inquiry, complaint: Complaint, listened: 
                 await client.listen(subject, keep_if_of_account, _MAX_DECLARATIONS)
 
 
-async def _read_counters_twice(inquiry: Inquiry, account: str) -> tuple[Counters, Counters] | None:
+async def _read_counters_twice(inquiry: RequestInquiry, account: str) -> tuple[Counters, Counters] | None:
     """Read the servers' message counters twice in a row; ``None`` if either reading is incomplete.
 
     The servers are not read at the same moment, but each first value is older than all second ones.
@@ -224,7 +228,7 @@ async def _listen_as(
     prints the invitation to try again, once all subscriptions exist. The client is closed at the end.
     """
     advisories = _Advisories()
-    pull_watch = StreamWatch(client, complaint.stream, complaint.consumer, listened) if complaint.stream else None
+    pull_watch = PullWatch(client, complaint.stream, complaint.consumer, listened) if complaint.stream else None
     write_watch = _write_watch(client, complaint, listened)
     advisories.watches = [watch for watch in (pull_watch, write_watch) if watch is not None]
     write_task: asyncio.Task[None] | None = None
@@ -274,7 +278,7 @@ async def _stay_connected(client: Client, seconds: float, advisories: _Advisorie
 def _write_watch(client: Client, complaint: Complaint, listened: Listened) -> WriteWatch | None:
     """Return a watch of the writes, if the complaint can be about a write to a stream that exists."""
     cluster = listened.before
-    may_write = Operation.WRITE in possible_operations(complaint, known_error(complaint.error) or KnownError())
+    may_write = ClientOperation.WRITE in possible_operations(complaint, known_error(complaint.error) or KnownError())
     if not may_write or cluster.stream(complaint.account, complaint.stream) is None:
         return None
     account = cluster.account(complaint.account)
@@ -284,7 +288,7 @@ def _write_watch(client: Client, complaint: Complaint, listened: Listened) -> Wr
 
 
 async def _log_in(
-    inquiry: Inquiry, complaint: Complaint, given: Credentials | None, seconds: float
+    inquiry: RequestInquiry, complaint: Complaint, given: Credentials | None, seconds: float
 ) -> Client | Missing:
     """Log in to the complaint's account on one node, in order to listen for ``seconds``. Return the client, or why not.
 
@@ -309,7 +313,7 @@ async def _log_in(
     return await inquiry.log_in_to_first(user, _leader_first(inquiry.cluster, complaint))
 
 
-async def _has_one_connection_left(inquiry: Inquiry, account: str) -> bool:
+async def _has_one_connection_left(inquiry: RequestInquiry, account: str) -> bool:
     """Tell whether a connection of the doctor is known to leave none for the user's next attempt."""
     stored_account = inquiry.cluster.account(account)
     if stored_account is None or stored_account.token.max_connections < 0:
@@ -335,7 +339,7 @@ def _leader_first(cluster: Cluster, complaint: Complaint) -> list[Node]:
     return sorted(running, key=lambda node: node.peer_name not in leaders)
 
 
-async def _find_receivers(inquiry: Inquiry, account: str, listened: Listened) -> None:
+async def _find_receivers(inquiry: RequestInquiry, account: str, listened: Listened) -> None:
     """Record the clients that subscribe to the reply subject of a refused pull. A pull does not name its sender."""
     refusing_consumers = [
         watched for watched in listened.consumers.values() if watched.refusals and watched.refused_reply
@@ -346,7 +350,7 @@ async def _find_receivers(inquiry: Inquiry, account: str, listened: Listened) ->
     inquiry.live.accounts[account] = await inquiry.ask_each_server("ACCOUNTZ", account=account)
     for watched in refusing_consumers:
         watched.receivers = await inquiry.ask_each_server("CONNZ", acc=account, filter_subject=watched.refused_reply)
-    del inquiry.live.accounts[account]  # otherwise ``Inquiry.follow`` would skip the account as already read
+    del inquiry.live.accounts[account]  # otherwise ``RequestInquiry.follow`` would skip the account as already read
 
 
 def with_refusal(complaint: Complaint, live: LiveEvidence) -> Complaint:

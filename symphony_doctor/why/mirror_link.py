@@ -21,7 +21,7 @@ from symphony_doctor.why.context import (
 )
 from symphony_doctor.why.existence import gaps_in_streams, listed_streams
 from symphony_doctor.why.library_read import DOMAIN_FIX
-from symphony_doctor.why.paths import API_PREFIX, Origin, exported_subject, origins_of
+from symphony_doctor.why.paths import API_PREFIX, OriginConfig, exported_subject, origins_of
 from symphony_doctor.why.sharing import imports_for, judge_imports, nearest_import
 from symphony_doctor.why.subject_links import can_leave_cluster
 
@@ -39,7 +39,7 @@ def mirror_link(context: RequestContext) -> Iterator[Note]:
         yield from _judge_origin(context, stream, origin)
 
 
-def _judge_origin(context: RequestContext, stream: Stream, origin: Origin) -> Iterator[Note]:
+def _judge_origin(context: RequestContext, stream: Stream, origin: OriginConfig) -> Iterator[Note]:
     """Yield notes on whether a mirror or a sourcing stream gets messages from one origin, the stream that it copies.
 
     A specific cause comes first, then the findings of checks, then the state of the connection to the origin.
@@ -63,7 +63,9 @@ def _judge_origin(context: RequestContext, stream: Stream, origin: Origin) -> It
         yield from _judge_lag(context, stream, origin, upstream)
 
 
-def _judge_lag(context: RequestContext, stream: Stream, origin: Origin, upstream: UpstreamState) -> Iterator[Note]:
+def _judge_lag(
+    context: RequestContext, stream: Stream, origin: OriginConfig, upstream: UpstreamState
+) -> Iterator[Note]:
     """Yield how far a stream is behind its origin, and whether an origin in the same account seems recreated."""
     yield Note(f"{plural(upstream.lag, 'message')} behind {origin.name}")
     state = retention.led_state(stream)
@@ -73,7 +75,7 @@ def _judge_lag(context: RequestContext, stream: Stream, origin: Origin, upstream
 
 
 def _judge_origin_settings(
-    context: RequestContext, stream: Stream, origin: Origin, *, is_broken: bool
+    context: RequestContext, stream: Stream, origin: OriginConfig, *, is_broken: bool
 ) -> Iterator[Note]:
     """Yield the names and imports that can keep a stream from reaching its origin.
 
@@ -93,13 +95,13 @@ def _judge_origin_settings(
         yield from _judge_imports_from_origin(context, stream, origin)
 
 
-def _is_in_other_domain(context: RequestContext, stream: Stream, origin: Origin) -> bool:
+def _is_in_other_domain(context: RequestContext, stream: Stream, origin: OriginConfig) -> bool:
     """Tell whether an origin is in another JetStream domain: its API prefix begins with $JS. and is not imported."""
     request = origin.request_subject(origin.api_prefix)
     return origin.api_prefix.startswith("$JS.") and not imports_for(context, stream.account, request)
 
 
-def _may_be_stuck(stream: Stream, origin: Origin) -> bool:
+def _may_be_stuck(stream: Stream, origin: OriginConfig) -> bool:
     """Tell whether a stream is behind its origin, or has never stored a message."""
     state = retention.led_state(stream)
     upstream = _upstream_state(stream, origin.name)
@@ -108,7 +110,7 @@ def _may_be_stuck(stream: Stream, origin: Origin) -> bool:
     return is_behind or has_copied_nothing
 
 
-def _judge_imports_from_origin(context: RequestContext, stream: Stream, origin: Origin) -> Iterator[Note]:
+def _judge_imports_from_origin(context: RequestContext, stream: Stream, origin: OriginConfig) -> Iterator[Note]:
     """Yield notes on the imports that a stream needs to copy from another account: requests, messages, flow control.
 
     Flow control begins only after many messages, so its import is judged only after a lag or an error about it.
@@ -126,7 +128,7 @@ def _needs_imports(context: RequestContext, account: str) -> bool:
     return bool(states) and not any(state.mappings for state in states) and not can_leave_cluster(context, account)
 
 
-def _judge_request_import(context: RequestContext, stream: Stream, origin: Origin) -> Iterator[Note]:
+def _judge_request_import(context: RequestContext, stream: Stream, origin: OriginConfig) -> Iterator[Note]:
     """Yield notes on the service import through which a stream asks its origin in another account for a consumer.
 
     If the import leads to the JetStream API, it must lead to the right request, in an account that has the origin.
@@ -151,7 +153,7 @@ def _judge_request_import(context: RequestContext, stream: Stream, origin: Origi
         yield fault_note(title, f"Let the import lead to {_with_wildcards(expected_subject)}", detail)
 
 
-def _judge_delivery_import(context: RequestContext, stream: Stream, origin: Origin) -> Iterator[Note]:
+def _judge_delivery_import(context: RequestContext, stream: Stream, origin: OriginConfig) -> Iterator[Note]:
     """Yield notes on the stream import through which the messages of an origin in another account arrive.
 
     The origin sends on the same subject on which the stream listens, so the import must not change that subject.
@@ -197,7 +199,9 @@ def _with_wildcards(subject: str) -> str:
     return ".".join("*" if token == "x" else token for token in subject.split("."))  # noqa: S105 - not a password
 
 
-def _judge_origin_in_exporter(context: RequestContext, stream: Stream, origin: Origin, exporter: str) -> Iterator[Note]:
+def _judge_origin_in_exporter(
+    context: RequestContext, stream: Stream, origin: OriginConfig, exporter: str
+) -> Iterator[Note]:
     """Yield a fault if all servers have listed their streams, and the exporting account lacks the origin."""
     nodes = context.cluster.nodes
     names = [other.name for other in context.cluster.streams if other.account == exporter]
@@ -209,7 +213,7 @@ def _judge_origin_in_exporter(context: RequestContext, stream: Stream, origin: O
     yield fault_note(title, fix, f"{detail} {suggest_names(origin.name, names)}".strip())
 
 
-def _judge_origin_in_account(context: RequestContext, stream: Stream, origin: Origin) -> Iterator[Note]:
+def _judge_origin_in_account(context: RequestContext, stream: Stream, origin: OriginConfig) -> Iterator[Note]:
     """Yield a fault if the evidence proves that the account lacks the origin of a stream."""
     if origin.name in listed_streams(context) or gaps_in_streams(context):
         return

@@ -28,7 +28,7 @@ _READ_API: Final = (
 """The requests that change nothing, and need no body."""
 
 
-class Operation(StrEnum):
+class ClientOperation(StrEnum):
     """Something that a client does after its login."""
 
     CALL = "call"
@@ -45,25 +45,25 @@ class Operation(StrEnum):
     """receive and acknowledge the messages of an existing consumer"""
 
 
-def possible_operations(complaint: Complaint, error: KnownError) -> frozenset[Operation]:
+def possible_operations(complaint: Complaint, error: KnownError) -> frozenset[ClientOperation]:
     """Return the operations of a client that fit the names and the error of a complaint.
 
     The most specific name decides: a consumer, a subject, a key or an object, a stream. Without a name, all fit.
     """
     subject = complaint.subject
     if complaint.consumer:
-        return frozenset({Operation.CONSUME})
+        return frozenset({ClientOperation.CONSUME})
     if is_read_api(subject) or NO_MESSAGE in error.codes:
-        return frozenset({Operation.GET})
+        return frozenset({ClientOperation.GET})
     if subject.startswith("$JS."):
-        return frozenset({Operation.DECLARE, Operation.GET, Operation.WATCH})
+        return frozenset({ClientOperation.DECLARE, ClientOperation.GET, ClientOperation.WATCH})
     if subject:
-        return frozenset({Operation.WRITE if complaint.stream else Operation.CALL})
+        return frozenset({ClientOperation.WRITE if complaint.stream else ClientOperation.CALL})
     if complaint.entry:
-        return frozenset({Operation.WRITE, Operation.GET, Operation.WATCH})
+        return frozenset({ClientOperation.WRITE, ClientOperation.GET, ClientOperation.WATCH})
     if complaint.stream:
-        return frozenset(Operation) - {Operation.CALL}
-    return frozenset(Operation)
+        return frozenset(ClientOperation) - {ClientOperation.CALL}
+    return frozenset(ClientOperation)
 
 
 def is_read_api(subject: str) -> bool:

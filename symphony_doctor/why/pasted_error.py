@@ -11,7 +11,7 @@ from msgspec.structs import asdict, replace
 
 from symphony_doctor.formats.nats.known_errors import known_error, known_errors
 from symphony_doctor.formats.patterns import lazy_pattern
-from symphony_doctor.why.complaint import LONGEST, Complaint
+from symphony_doctor.why.complaint import MAX_ERROR_CHARACTERS, Complaint
 from symphony_doctor.why.pasted_secrets import without_secrets
 
 _MAX_COMPARED_CHARACTERS: Final = 250_000
@@ -58,7 +58,7 @@ def complaint_of(pasted: str, given: Complaint) -> Complaint:
     words = " ".join(candidates).split()
     whole_text = " ".join(words)
     has_stack = len(candidates) < len(lines)
-    is_short_without_stack = not has_stack and len(whole_text) <= LONGEST
+    is_short_without_stack = not has_stack and len(whole_text) <= MAX_ERROR_CHARACTERS
     if is_short_without_stack and (len(messages) <= 1 or known_error(whole_text)):
         return replace(given, error=whole_text)
 
@@ -179,7 +179,7 @@ def _underlying_error(exception_line: str, lines: Sequence[str]) -> str:
 def _is_below_source(line: str) -> bool:
     """Tell whether the line above this one is code: this is a marker such as ``~~^^``, or Go's ``file.go:12``."""
     # the search for substrings spares most lines the slower pattern
-    return ("^" in line or ".go:" in line) and bool(_BELOW_SOURCE.search(line[-LONGEST:]))
+    return ("^" in line or ".go:" in line) and bool(_BELOW_SOURCE.search(line[-MAX_ERROR_CHARACTERS:]))
 
 
 def _tail(lines: Sequence[str]) -> Sequence[str]:
@@ -192,13 +192,14 @@ def _tail(lines: Sequence[str]) -> Sequence[str]:
 def _distinct_parts(lines: Sequence[str]) -> list[str]:
     """Return the lines with single spaces and without duplicates, of which the last stays.
 
-    A line above ``LONGEST`` characters is cut into overlapping parts, so that one of them has the whole error.
+    A line above ``MAX_ERROR_CHARACTERS`` characters is cut into overlapping parts, so that one of them has the whole
+    error.
     """
     parts = []
     for line in lines:
         text = " ".join(line.split())
-        starts = range(0, max(1, len(text) - _OVERLAP_CHARACTERS), LONGEST - _OVERLAP_CHARACTERS)
-        parts += [text[start : start + LONGEST] for start in starts]
+        starts = range(0, max(1, len(text) - _OVERLAP_CHARACTERS), MAX_ERROR_CHARACTERS - _OVERLAP_CHARACTERS)
+        parts += [text[start : start + MAX_ERROR_CHARACTERS] for start in starts]
     last_first = dict.fromkeys(reversed(parts))
     return list(reversed(last_first))
 

@@ -12,7 +12,7 @@ from msgspec import Struct
 
 from symphony_doctor.model.jetstream import Stream, StreamConfig
 from symphony_doctor.model.subjects import covers, overlap
-from symphony_doctor.why.responses import AccountState, Share
+from symphony_doctor.why.responses import AccountState, ImportOrExport
 
 API_PREFIX = "$JS.API"
 
@@ -41,7 +41,7 @@ def import_targets(states: Iterable[AccountState], subject: str) -> Iterator[tup
                 yield share.account, exported_subject(share, subject)
 
 
-def exported_subject(share: Share, subject: str) -> str:
+def exported_subject(share: ImportOrExport, subject: str) -> str:
     """Return the subject in the exporting account for which an import has a local ``subject``."""
     return apply_mapping(subject, share.local, share.remote)
 
@@ -73,7 +73,7 @@ def apply_mapping(subject: str, source: str, destination: str) -> str:
     return re.sub(r"\$(\d+)|\{\{ *[wW]ildcard *\( *(\d+) *\) *\}\}|\{\{.*?\}\}|\*|>$", fill, destination)
 
 
-class Origin(Struct, frozen=True):
+class OriginConfig(Struct, frozen=True):
     """The ``mirror`` of a stream or one of its ``sources``. ``field`` is that word, and ``config`` its JSON."""
 
     field: str
@@ -111,14 +111,14 @@ class Origin(Struct, frozen=True):
         return f"{prefix}.{'M' if self.field == 'mirror' else 'S'}.x"
 
 
-def origins_of(stream: Stream | None) -> list[Origin]:
+def origins_of(stream: Stream | None) -> list[OriginConfig]:
     """Return the mirror or the sources of a stream."""
     if stream is None or not (stream.config.mirror or stream.config.sources):
         return []
     document = document_of(stream.config)
     if "mirror" in document:
-        return [Origin("mirror", document["mirror"])]
-    return [Origin("sources", source) for source in document.get("sources", ())]
+        return [OriginConfig("mirror", document["mirror"])]
+    return [OriginConfig("sources", source) for source in document.get("sources", ())]
 
 
 def document_of(config: StreamConfig) -> dict[str, Any]:

@@ -36,7 +36,7 @@ from symphony_doctor.why.existence import gaps_in_streams, listed_streams
 from symphony_doctor.why.inquiry import NO_USER
 from symphony_doctor.why.operations import api_subjects, written_subjects
 from symphony_doctor.why.responses import answered, subscriptions_in
-from symphony_doctor.why.settings.model import Unit, value_words
+from symphony_doctor.why.settings.model import ValueUnit, format_setting_value
 from symphony_doctor.why.users import permissions_in, prefix_of_permissions, rights_of
 
 _PERMISSION_FIX: Final = (
@@ -152,7 +152,7 @@ def _misspelt_stream(context: RequestContext) -> str:
     if not is_stream_absent:
         return ""
     similar_names = suggest_names(complaint.stream, listed_streams(context), lead=MISSPELT)
-    return f"The account has no {complaint.stream_words}. {similar_names}" if similar_names else ""
+    return f"The account has no {complaint.stream_label}. {similar_names}" if similar_names else ""
 
 
 def denying_setting(context: RequestContext, user: Jwt, verb: str, subject: str) -> str:
@@ -203,7 +203,7 @@ def _denial_by_response_claim(rights: Mapping[str, Any], subject: str, owner: st
         return ""
     if subject.startswith(_REPLY_PREFIXES):
         max_replies = response_claim.get("max") or 1
-        ttl = value_words(response_claim.get("ttl") or _DEFAULT_RESPONSE_TTL, Unit.NANOSECONDS)
+        ttl = format_setting_value(response_claim.get("ttl") or _DEFAULT_RESPONSE_TTL, ValueUnit.NANOSECONDS)
         return f"The JWT of {owner} has {prefix}resp.max = {max_replies} and {prefix}resp.ttl = {ttl}."
     publish_claim = rights.get("pub") or {}
     if publish_claim.get("allow"):

@@ -11,7 +11,7 @@ from msgspec import Struct
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.keys import system_account
 from symphony_doctor.model.subjects import overlap
-from symphony_doctor.why.inquiry import Inquiry
+from symphony_doctor.why.inquiry import RequestInquiry
 from symphony_doctor.why.pull_watch import PULLS
 from symphony_doctor.why.responses import ByNode, subscriptions_in
 
@@ -35,7 +35,7 @@ class Counters(Struct, frozen=True):
     of_system: dict[_Subscription, int]
 
 
-async def read_counters(inquiry: Inquiry, account: str) -> Counters | None:
+async def read_counters(inquiry: RequestInquiry, account: str) -> Counters | None:
     """Read the message count of each subscription to the JetStream API, in an account and in the system account.
 
     Return ``None`` unless all servers have responded completely.

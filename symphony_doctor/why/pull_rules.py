@@ -11,7 +11,7 @@ from msgspec import Struct, ValidationError, convert
 from symphony_doctor.model.server_versions import PRIORITY_GROUPS, PULL_PRIORITIES
 from symphony_doctor.model.timing import NANOSECONDS
 from symphony_doctor.model.words import first_few
-from symphony_doctor.why.responses import PullRefusal, parsed
+from symphony_doctor.why.responses import PullRefusal, decode_or_none
 
 _HIGHEST_PRIORITY: Final = 9
 _PUSH: Final = PullRefusal(
@@ -51,7 +51,7 @@ def pull_in(body: bytes) -> Pull | None:
     if not text.startswith(b"{"):
         is_number = re.fullmatch(rb"[+-]?[0-9]{1,18}", text)
         return Pull(batch=int(text) if is_number else 1, is_json=False)
-    fields = parsed(text, dict[str, Any])
+    fields = decode_or_none(text, dict[str, Any])
     if fields is None:
         return None
     # Go ignores null, and the case of keys

@@ -21,7 +21,7 @@ from symphony_doctor.model.evidence import Missing, Reason
 from symphony_doctor.probe.client import NO_RESPONDERS, Client, Message, StepError
 from symphony_doctor.why.operations import NO_CONSUMER, NO_STREAM
 from symphony_doctor.why.pull_rules import pull_in, refusal_of
-from symphony_doctor.why.responses import ConsumerState, Event, Listened, PullRefusal, WatchedConsumer, parsed
+from symphony_doctor.why.responses import ConsumerState, Event, Listened, PullRefusal, WatchedConsumer, decode_or_none
 
 PULLS: Final = "$JS.API.CONSUMER.MSG.NEXT"
 
@@ -41,7 +41,7 @@ class _Reply(Struct, frozen=True):
 
     error: ApiError | None = None
     consumers: tuple[str, ...] | None = None
-    message: api_responses.Message | None = None
+    message: api_responses.StoredStreamMessage | None = None
 
 
 def requests_about(stream: str) -> tuple[str, ...]:
@@ -53,7 +53,7 @@ def requests_about(stream: str) -> tuple[str, ...]:
     )
 
 
-class StreamWatch:
+class PullWatch:
     """Watches the named ``consumer``, else the first consumers of a stream. The results are added to ``listened``."""
 
     def __init__(self, client: Client, stream: str, consumer: str, listened: Listened) -> None:
@@ -127,7 +127,7 @@ class StreamWatch:
             self._listened.pulls_lacking = error.failure
             self._listened.has_own_errors = True
             return ()
-        response = parsed(reply, _Reply) or _Reply(error=ApiError(description="an unexpected response"))
+        response = decode_or_none(reply, _Reply) or _Reply(error=ApiError(description="an unexpected response"))
         if response.error:
             self._listened.pulls_lacking = _reason_of_error("CONSUMER.NAMES", response.error)
             self._listened.has_own_errors = True
@@ -244,11 +244,11 @@ class _ConsumerWatch:
                 raise self._client.lost from None
             self._listened.has_own_errors = True
             return no_leader, True
-        response = parsed(reply, _Reply) or _Reply()
+        response = decode_or_none(reply, _Reply) or _Reply()
         if error := response.error:
             self._listened.has_own_errors = True
             return _reason_of_error("CONSUMER.INFO", error), error.err_code not in _NOT_FOUND
-        state = parsed(reply, ConsumerState)
+        state = decode_or_none(reply, ConsumerState)
         is_clustered = self._listened.before.size > 1
         # a response does not prove a leader: a follower or the meta leader responds if the consumer has none
         if state is None or (is_clustered and not state.leader):
@@ -370,7 +370,7 @@ class _ConsumerWatch:
         for pattern in filters:
             body = {"seq": last_delivered + 1, "next_by_subj": pattern}
             data = await _request(self._client, get_subject, msgspec.json.encode(body))
-            reply = parsed(data, _Reply) or _Reply()
+            reply = decode_or_none(data, _Reply) or _Reply()
             message = reply.message
             if message is None:
                 # the servers count this failed get among the API errors of the account

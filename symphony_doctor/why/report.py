@@ -16,11 +16,11 @@ from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.report import Report
 from symphony_doctor.model.words import capitalised, first_few, plural
 from symphony_doctor.reports._next_steps import NextStep
-from symphony_doctor.reports._problems import Problem, problems_of, usual_repairs
+from symphony_doctor.reports._problems import ReportProblem, problems_of, usual_repairs
 from symphony_doctor.reports.text.page import Span, cut
 from symphony_doctor.reports.text.recap import ROWS
 from symphony_doctor.reports.text.screen import ReportPage
-from symphony_doctor.why.answer import Answer, Link
+from symphony_doctor.why.answer import RequestLink, WhyAnswer
 from symphony_doctor.why.complaint import Complaint
 from symphony_doctor.why.context import LinkState, Note
 
@@ -37,14 +37,14 @@ _MAX_OWNERS = 2
 _MAX_QUOTATIONS = 2
 
 
-class Result(Struct, frozen=True):
+class WhyResult(Struct, frozen=True):
     """The answer of `why` with everything that its screen and its JSON show.
 
     The findings of ``report`` are the root causes, the most certain first, and their related findings.
     """
 
     complaint: Complaint
-    answer: Answer
+    answer: WhyAnswer
     report: Report
     meaning: str
     """the usual cause of the error with its remedy; empty if the evidence contradicts it"""
@@ -57,7 +57,7 @@ class Result(Struct, frozen=True):
     """the credentials of ``--as``, if they were the only access to the servers"""
 
 
-def to_document(result: Result) -> str:
+def to_document(result: WhyResult) -> str:
     """Return the answer of `why` as a JSON document. Its findings and its cluster have the same form as in `run`."""
     from symphony_doctor.reports.json_v1 import to_json, without_commands  # noqa: PLC0415 - start-up time
 
@@ -86,7 +86,7 @@ def to_document(result: Result) -> str:
     return without_commands(json.dumps(document, indent=2)) + "\n"
 
 
-def to_screen(result: Result, width: int, *, color: bool, verbose: bool) -> str:
+def to_screen(result: WhyResult, width: int, *, color: bool, verbose: bool) -> str:
     """Return the links, then the conclusion. Unless ``verbose``, both are shortened to fit on one screen."""
     page = ReportPage(width)
     page.add((_headline(result.complaint, width), "bold"))
@@ -98,7 +98,7 @@ def to_screen(result: Result, width: int, *, color: bool, verbose: bool) -> str:
     return page.text(color=color)
 
 
-def _layouts(result: Result, width: int, *, verbose: bool) -> Iterator[tuple[ReportPage, ReportPage]]:
+def _layouts(result: WhyResult, width: int, *, verbose: bool) -> Iterator[tuple[ReportPage, ReportPage]]:
     """Yield the two parts of the screen, the links and the conclusion, in ever shorter forms.
 
     The caller takes the first form that fits on one screen. Each form omits one more thing than the form before it.
@@ -141,7 +141,7 @@ def _headline(complaint: Complaint, width: int) -> str:
     return cut(one_line(f"Why: {', '.join(parts)}"), width)
 
 
-def _links_by_state(result: Result, width: int, *, shows_events: bool) -> ReportPage:
+def _links_by_state(result: WhyResult, width: int, *, shows_events: bool) -> ReportPage:
     """Return the short form of the links: a line of link names for each state, and one for those with a possible cause.
 
     With ``shows_events``, the advisories and the quoted warnings of the logs follow.
@@ -163,12 +163,12 @@ def _links_by_state(result: Result, width: int, *, shows_events: bool) -> Report
     return page
 
 
-def _has_events(link: Link) -> bool:
+def _has_events(link: RequestLink) -> bool:
     """Tell whether a link shows things that have happened: advisories, or quoted lines of a log."""
     return link.name == "advisories" or any(note.is_quotation for note in link.notes)
 
 
-def embedded(screen: str, format_: str) -> str:
+def embed_screen(screen: str, format_: str) -> str:
     """Return a screen without colours as a document for a ticket (``markdown``, ``paste``) or a browser (``html``)."""
     if format_ == "html":
         head = '<!DOCTYPE html>\n<html lang="en">\n<meta charset="utf-8">\n<title>symphony-doctor why</title>'
@@ -180,7 +180,7 @@ def embedded(screen: str, format_: str) -> str:
     return screen
 
 
-def _links_with_verdict(links: tuple[Link, ...]) -> list[Link]:
+def _links_with_verdict(links: tuple[RequestLink, ...]) -> list[RequestLink]:
     """Return the links that have failed or have no cause. A link with only a possible cause has no verdict.
 
     Nor have the logs and the advisories, which are evidence about the other links.
@@ -189,7 +189,7 @@ def _links_with_verdict(links: tuple[Link, ...]) -> list[Link]:
     return [link for link in links if link.state is LinkState.FAILED or link.name in without_cause]
 
 
-def _state_label(link: Link) -> str:
+def _state_label(link: RequestLink) -> str:
     """Return the state of a link as the screen names it."""
     if link.state is LinkState.PASSED:
         return "ruled out"
@@ -207,7 +207,7 @@ class _Line(Struct, frozen=True):
     is_unchecked: bool
 
 
-def _add_link(page: ReportPage, link: Link, report: Report, *, verbose: bool, shows_settings: bool) -> None:
+def _add_link(page: ReportPage, link: RequestLink, report: Report, *, verbose: bool, shows_settings: bool) -> None:
     """Add to a page the lines of one link, each with a symbol for its state. The first has the link's name.
 
     Equal notes of several nodes share a line. With ``verbose``, all notes are shown in full. Otherwise only the first
@@ -229,17 +229,17 @@ def _add_link(page: ReportPage, link: Link, report: Report, *, verbose: bool, sh
         page.wrap([symbol, (f" {heading:<11}", ""), (text, "")], indent=2, hanging=13)
 
 
-def _notes_to_show(link: Link) -> list[Note]:
+def _notes_to_show(link: RequestLink) -> list[Note]:
     """Return the notes of a link. Of the advisories, omit the causes, because these repeat other notes."""
     return [note for note in link.notes if not (link.name == "advisories" and note.cause)]
 
 
-def _max_rows(line: _Line, link: Link) -> int:
+def _max_rows(line: _Line, link: RequestLink) -> int:
     """Return the rows that a line may fill without -v: two for a quotation, an advisory or a read, otherwise one."""
     return 2 if line.is_quotation or link.name in {"advisories", "read"} else 1
 
 
-def _choose_symbol(line: _Line, link: Link, *, is_first: bool, verbose: bool) -> Span:
+def _choose_symbol(line: _Line, link: RequestLink, *, is_first: bool, verbose: bool) -> Span:
     """Return the symbol before a line: a warning for a quotation, none for a further listing, else that of a state."""
     if line.is_quotation:
         return ("!", "yellow")
@@ -283,7 +283,7 @@ def _node_prefix(node_names: list[str], report: Report) -> str:
     return f"{first_few(nodes, 3)}: "
 
 
-def _symbol_of_line(line: _Line, link: Link, *, stands_for_link: bool) -> Span:
+def _symbol_of_line(line: _Line, link: RequestLink, *, stands_for_link: bool) -> Span:
     """Return the symbol and the style before a line: that of its state, or ``?`` for a possible cause.
 
     With ``stands_for_link``, a passed line gets the state of the whole link, whose worse notes may not be shown.
@@ -295,11 +295,11 @@ def _symbol_of_line(line: _Line, link: Link, *, stands_for_link: bool) -> Span:
     return _symbol_of_link(link) if stands_for_link or link.shows_no_fault else _SYMBOLS[line.state]
 
 
-def _symbol_of_link(link: Link) -> Span:
+def _symbol_of_link(link: RequestLink) -> Span:
     return _NO_FAULT_SEEN if link.shows_no_fault else _SYMBOLS[link.state]
 
 
-def _conclusion(result: Result, width: int, *, verbose: bool, is_short: bool = False) -> ReportPage:
+def _conclusion(result: WhyResult, width: int, *, verbose: bool, is_short: bool = False) -> ReportPage:
     """Return the part of the screen below the links: the causes with their remedies, further advice, and the verdict.
 
     ``verbose`` shows all causes in full; otherwise only the first, and the titles of the next two. ``is_short`` also
@@ -325,7 +325,7 @@ def _conclusion(result: Result, width: int, *, verbose: bool, is_short: bool = F
     return page
 
 
-def _add_advice_to_run(page: ReportPage, result: Result) -> None:
+def _add_advice_to_run(page: ReportPage, result: WhyResult) -> None:
     """Add a line that suggests the command `run`, if there are reasons for it.
 
     If the credentials of --as were the only access to the servers, `run` needs them too, as --creds.
@@ -335,7 +335,7 @@ def _add_advice_to_run(page: ReportPage, result: Result) -> None:
         page.wrap([(f"{run_command} {', and '.join(reasons)}.", "yellow")])
 
 
-def _add_verdict(page: ReportPage, result: Result, *, has_possible_cause: bool) -> None:
+def _add_verdict(page: ReportPage, result: WhyResult, *, has_possible_cause: bool) -> None:
     """Add the last lines of the screen: the first link that fails, or else hints and the state of all links."""
     failed_link = result.answer.failed
     if not failed_link:
@@ -347,7 +347,7 @@ def _add_verdict(page: ReportPage, result: Result, *, has_possible_cause: bool) 
     page.wrap([(f"The first link that fails: {failed_link}.", "bold red")])
 
 
-def _reasons_to_run(result: Result) -> list[str]:
+def _reasons_to_run(result: WhyResult) -> list[str]:
     """Return what `run` would add: the repair of a possible cause, which `why` does not offer, and other problems."""
     reasons = []
     if result.report.findings and not result.answer.failed:
@@ -360,14 +360,14 @@ def _reasons_to_run(result: Result) -> list[str]:
     return reasons
 
 
-def _gains_from_more_nodes(problem: Problem) -> bool:
+def _gains_from_more_nodes(problem: ReportProblem) -> bool:
     """Tell whether a check has found the problem, and its first remedy neither has a `fix` nor reads more nodes."""
     return bool(problem.code) and not any(
         repair.fix_commands or repair.only_diagnoses for repair in problem.repairs[:1]
     )
 
 
-def _with_first_repair(problem: Problem, *, is_short: bool) -> Problem:
+def _with_first_repair(problem: ReportProblem, *, is_short: bool) -> ReportProblem:
     """Keep the first repair and its alternatives. Drop its manual steps if `fix` can do them, or if room is short."""
     if not problem.repairs:
         return problem
@@ -380,7 +380,7 @@ def _with_first_repair(problem: Problem, *, is_short: bool) -> Problem:
     return replace(problem, repairs=(repair, *alternatives))
 
 
-def _add_hints(page: ReportPage, result: Result) -> None:
+def _add_hints(page: ReportPage, result: WhyResult) -> None:
     """Add the meaning of the error, a hint on an old release, and the command that collects more evidence."""
     # a setting that was seen is a better explanation than the usual cause
     if result.meaning and not result.answer.blames_setting:
@@ -390,14 +390,14 @@ def _add_hints(page: ReportPage, result: Result) -> None:
     _add_next_step(page, result)
 
 
-def _add_next_step(page: ReportPage, result: Result) -> None:
+def _add_next_step(page: ReportPage, result: WhyResult) -> None:
     heading, command = result.next_step
     if command:
         page.add((f"{heading}:", ""))
         page.add(("  ", ""), (shell_line(*command), "cyan"))
 
 
-def _open_verdict(answer: Answer, *, has_possible_cause: bool) -> str:
+def _open_verdict(answer: WhyAnswer, *, has_possible_cause: bool) -> str:
     """Return the last line of an answer in which no link fails. It lists the links by their state."""
     verdict = "The cause above is possible, but not proven." if has_possible_cause else "No cause found."
     names_by_label = by_key((_state_label(link), link.name) for link in _links_with_verdict(answer.links))

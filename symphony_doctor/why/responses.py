@@ -8,7 +8,7 @@ from typing import Any, Final, TypeVar
 
 from msgspec import Struct, ValidationError, convert, json
 
-from symphony_doctor.formats.nats.api_responses import AccountUsage, ApiError, Group, Sequences, Time
+from symphony_doctor.formats.nats.api_responses import AccountUsage, ApiError, RaftGroupInfo, Sequences, Time
 from symphony_doctor.formats.nats.jwt import Jwt
 from symphony_doctor.formats.nats.permissions import Permissions
 from symphony_doctor.formats.position import NOT_JSON
@@ -29,7 +29,7 @@ _REFUSED_LOGINS: Final = frozenset({"Authentication Failure", "Proxy Required", 
 """Values of the ``reason`` of a closed connection."""
 
 
-class Share(Struct, frozen=True):
+class ImportOrExport(Struct, frozen=True):
     """An import, an export, or the destination of a subject mapping."""
 
     subject: str = ""
@@ -73,9 +73,9 @@ class AccountState(Struct, frozen=True):
     jetstream_enabled: bool = False
     client_connections: int = 0
     leafnode_connections: int = 0
-    imports: tuple[Share, ...] = ()
-    exports: tuple[Share, ...] = ()
-    mappings: dict[str, tuple[Share, ...]] = {}
+    imports: tuple[ImportOrExport, ...] = ()
+    exports: tuple[ImportOrExport, ...] = ()
+    mappings: dict[str, tuple[ImportOrExport, ...]] = {}
     jwt: str = ""
 
 
@@ -90,7 +90,7 @@ class Subscription(Struct, frozen=True):
     msgs: int = 0
 
 
-class Peer(Struct, frozen=True):
+class ConnectedClient(Struct, frozen=True):
     """A client, in CONNZ or in an advisory."""
 
     cid: int = 0
@@ -127,7 +127,7 @@ class ConsumerState(Struct, frozen=True):
     name: str
     created: Time | None = None
     config: dict[str, Any] = {}
-    cluster: Group | None = None
+    cluster: RaftGroupInfo | None = None
     delivered: Sequences | None = None
     num_pending: int = 0
     num_ack_pending: int = 0
@@ -178,7 +178,7 @@ class Event(Struct, frozen=True):
     response: str = ""
     name: str = ""
     kind: int = 0
-    client: Peer = Peer()
+    client: ConnectedClient = ConnectedClient()
 
 
 class Response(Struct, frozen=True):
@@ -196,7 +196,7 @@ class Response(Struct, frozen=True):
     events: tuple[Event, ...] = ()
     account_detail: AccountState = AccountState()
     subscriptions_list: tuple[Subscription, ...] = ()
-    connections: tuple[Peer, ...] | None = None
+    connections: tuple[ConnectedClient, ...] | None = None
     account_details: tuple[Response, ...] = ()
     stream_detail: tuple[Response, ...] = ()
     consumer_detail: tuple[ConsumerState, ...] = ()
@@ -382,7 +382,7 @@ def subscriptions_in(responses: ByNode) -> list[tuple[str, Subscription]]:
     return subscriptions
 
 
-def clients_in(responses: ByNode) -> list[tuple[str, Peer]]:
+def clients_in(responses: ByNode) -> list[tuple[str, ConnectedClient]]:
     """Return each client with its node, except the doctor's own connections."""
     clients = []
     for node, response in answered(responses):
@@ -391,7 +391,7 @@ def clients_in(responses: ByNode) -> list[tuple[str, Peer]]:
     return clients
 
 
-def parsed(text: str | bytes, kind: type[T]) -> T | None:
+def decode_or_none(text: str | bytes, kind: type[T]) -> T | None:
     """Decode JSON; ``None`` if it has another form."""
     with suppress(*NOT_JSON):
         return json.decode(text, type=kind)

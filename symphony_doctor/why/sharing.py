@@ -13,8 +13,8 @@ from symphony_doctor.model.subjects import covers, overlap
 from symphony_doctor.model.words import cut_middle, first_few
 from symphony_doctor.why.complaint import Complaint
 from symphony_doctor.why.context import Note, RequestContext, fault_note, gap_notes, note_that_no, unseen_note
-from symphony_doctor.why.paths import Origin
-from symphony_doctor.why.responses import AccountState, Share
+from symphony_doctor.why.paths import OriginConfig
+from symphony_doctor.why.responses import AccountState, ImportOrExport
 
 _ACTIVATE = "Give the import a new activation token of the exporter (`nsc generate activation`), and push its account"
 
@@ -26,13 +26,13 @@ class _ImportRefusal(NamedTuple):
     fix: str
 
 
-def imports_for(context: RequestContext, account: str, subject: str, kind: str = "") -> list[Share]:
+def imports_for(context: RequestContext, account: str, subject: str, kind: str = "") -> list[ImportOrExport]:
     """Return the imports in an account's JWT that match a subject. ``kind`` is ``service``, ``stream`` or empty."""
     declared = context.live.declared(account) or AccountState()
     return [share for share in declared.imports if overlap(share.local, subject) and kind in {"", share.type}]
 
 
-def origin_stream(context: RequestContext, stream: Stream, origin: Origin) -> Stream | None:
+def origin_stream(context: RequestContext, stream: Stream, origin: OriginConfig) -> Stream | None:
     """Return the stream that a mirror or a source copies, if it was seen."""
     if not origin.api_prefix:
         return context.cluster.stream(stream.account, origin.name)
@@ -58,7 +58,7 @@ def judge_imports(context: RequestContext, account: str, subject: str, kind: str
 
 
 def _judge_import(
-    context: RequestContext, account: str, declared_import: Share, all_imports: tuple[Share, ...]
+    context: RequestContext, account: str, declared_import: ImportOrExport, all_imports: tuple[ImportOrExport, ...]
 ) -> Iterator[Note]:
     """Yield for each server that has loaded an account whether an import in the account's JWT is in effect there.
 
@@ -90,7 +90,7 @@ def _judge_import(
         yield fault_note(title, fix, node=node)
 
 
-def _is_in_effect(declared: Share, state: AccountState) -> bool:
+def _is_in_effect(declared: ImportOrExport, state: AccountState) -> bool:
     """Tell whether a server has a valid import that matches one in the account's JWT."""
     for active in state.imports:
         if active.invalid or (active.account, active.type) != (declared.account, declared.type):
@@ -100,7 +100,7 @@ def _is_in_effect(declared: Share, state: AccountState) -> bool:
     return False
 
 
-def _why_import_is_refused(context: RequestContext, importer: str, share: Share) -> _ImportRefusal | None:
+def _why_import_is_refused(context: RequestContext, importer: str, share: ImportOrExport) -> _ImportRefusal | None:
     """Return why no export admits ``share``, an import of account ``importer``; ``None`` if the JWTs show no reason.
 
     The exporting account must exist and be valid, and have an export that covers the subject, has the same type, and
@@ -126,7 +126,7 @@ def _why_import_is_refused(context: RequestContext, importer: str, share: Share)
     return _ImportRefusal(detail, "Give both the same type: service for requests, stream for messages without a reply")
 
 
-def _refusal_without_exporter(context: RequestContext, share: Share) -> _ImportRefusal | None:
+def _refusal_without_exporter(context: RequestContext, share: ImportOrExport) -> _ImportRefusal | None:
     """Return a refusal if the nodes' accounts were read, and the exporter of an import is not among them."""
     is_proven_absent = context.cluster.accounts and context.cluster.account(share.account) is None
     if not is_proven_absent:
@@ -135,7 +135,7 @@ def _refusal_without_exporter(context: RequestContext, share: Share) -> _ImportR
     return _ImportRefusal(detail, "Correct the account in the import, or push the JWT of the exporter")
 
 
-def _refusal_without_export(share: Share, exporter: AccountState, exporter_name: str) -> _ImportRefusal:
+def _refusal_without_export(share: ImportOrExport, exporter: AccountState, exporter_name: str) -> _ImportRefusal:
     """Return the reason that no export covers the subject of an import, with the most similar exported subject."""
     if exporter.exports:
         nearest_export = max(exporter.exports, key=lambda export: similarity(export.subject, share.remote))
@@ -152,7 +152,9 @@ def _refusal_without_export(share: Share, exporter: AccountState, exporter_name:
     return _ImportRefusal(detail, fix)
 
 
-def _refusal_by_export(context: RequestContext, importer: str, share: Share, export: Share) -> _ImportRefusal | None:
+def _refusal_by_export(
+    context: RequestContext, importer: str, share: ImportOrExport, export: ImportOrExport
+) -> _ImportRefusal | None:
     """Return why a matching export does not admit ``share``, an import that is not in effect; else ``None``.
 
     An export can demand the importing account's key (``importer``) at a position in the subject, or an activation
@@ -171,7 +173,7 @@ def _refusal_by_export(context: RequestContext, importer: str, share: Share, exp
     return _why_activation_is_refused(context, importer, share, export)
 
 
-def _is_revoked(activation: Jwt, importer: str, export: Share) -> bool:
+def _is_revoked(activation: Jwt, importer: str, export: ImportOrExport) -> bool:
     """Tell whether an export revokes an activation token of the account ``importer``.
 
     A revocation names an account, or all with ``*``. It applies to the tokens that were issued up to its time.
@@ -180,7 +182,9 @@ def _is_revoked(activation: Jwt, importer: str, export: Share) -> bool:
     return any((activation.issued_at or 0) <= until for until in revocation_times)
 
 
-def _why_activation_is_refused(context: RequestContext, importer: str, share: Share, export: Share) -> _ImportRefusal:
+def _why_activation_is_refused(
+    context: RequestContext, importer: str, share: ImportOrExport, export: ImportOrExport
+) -> _ImportRefusal:
     """Explain why an export that requires an activation token refuses the import ``share`` of account ``importer``.
 
     The token can be missing, revoked or expired. Otherwise the reason only says that the server does not accept it.
@@ -209,7 +213,7 @@ def nearest_import(context: RequestContext, account: str, subject: str, kind: st
     if not declared.imports:
         return f"The JWT of account {context.account_name(account)} has no imports."
 
-    def closeness(share: Share) -> tuple[bool, bool, float]:
+    def closeness(share: ImportOrExport) -> tuple[bool, bool, float]:
         matches_subject = overlap(share.local, subject) or overlap(share.subject, subject)
         has_needed_type = share.type == kind
         spelling_similarity = max(similarity(share.local, subject), similarity(share.subject, subject))

@@ -7,13 +7,13 @@ from enum import StrEnum
 
 from msgspec import Struct, field
 
-from symphony_doctor.formats.nats.api_responses import Group, Time
+from symphony_doctor.formats.nats.api_responses import RaftGroupInfo, Time
 from symphony_doctor.formats.nats.buckets import is_chunk_subject
 from symphony_doctor.model.evidence import NOT_ASKED, Evidence, Missing
 from symphony_doctor.why.entry_names import has_wildcard
 
 
-class Operation(StrEnum):
+class EntryOperation(StrEnum):
     """The meaning of a message in a bucket."""
 
     WRITTEN = "written"
@@ -54,7 +54,7 @@ class Revision(Struct, frozen=True):
     sequence: int
     stored_at: float
     size: int
-    operation: Operation = Operation.WRITTEN
+    operation: EntryOperation = EntryOperation.WRITTEN
     ttl: float = 0.0
     source: SourcePosition | None = None
     description: ObjectDescription | None = None
@@ -100,13 +100,13 @@ class InfoState(Struct, frozen=True):
     subjects: dict[str, int] = {}
 
 
-class StreamInfo(Struct, frozen=True):
+class StreamInfoWithSubjects(Struct, frozen=True):
     """A response to STREAM.INFO, with typed settings and the counts of subjects. ``ts`` is the server's time."""
 
     config: InfoConfig
     state: InfoState
     ts: Time
-    cluster: Group = Group()
+    cluster: RaftGroupInfo = RaftGroupInfo()
 
 
 class DirectRead(Struct, frozen=True):
@@ -132,7 +132,7 @@ class BucketEntry(Struct):
     """A key or an object. A ``last`` revision of ``None`` means that the stream has no message for it."""
 
     stream: str
-    info: Evidence[StreamInfo]
+    info: Evidence[StreamInfoWithSubjects]
     last: Evidence[Revision | None]
     is_from_leader: bool = True
     """otherwise ``last`` is from a direct get, which any replica can answer"""
@@ -185,7 +185,7 @@ class Contents(Struct, frozen=True):
 
     def _used_upload_ids(self) -> set[str] | None:
         """Return the upload IDs of all objects that exist; ``None`` if the description of one was not understood."""
-        objects = [sample for sample in self.samples if sample.operation is Operation.WRITTEN]
+        objects = [sample for sample in self.samples if sample.operation is EntryOperation.WRITTEN]
         descriptions = [sample.description for sample in objects if sample.description]
         if len(descriptions) < len(objects):
             return None

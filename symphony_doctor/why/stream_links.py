@@ -147,9 +147,9 @@ def _absent_stream_note(context: RequestContext, stream_names: set[str], other_a
     """
     complaint = context.complaint
     if complaint.account:
-        title = f"Account {context.account_name()} has no {complaint.stream_words}"
+        title = f"Account {context.account_name()} has no {complaint.stream_label}"
     else:
-        title = f"No account has a {complaint.stream_words}"
+        title = f"No account has a {complaint.stream_label}"
     detail = suggest_names(complaint.stream, stream_names, lead=MISSPELT)
     if _may_refuse_creation(context):
         return Note(f"{title}. {detail}")

@@ -20,8 +20,15 @@ from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
 from symphony_doctor.probe.client import NO_RESPONDERS, Client, Message, StepError
 from symphony_doctor.why.operations import NO_MESSAGE, NO_STREAM
 from symphony_doctor.why.responder import TraceReport, is_whole_trace, responder_in
-from symphony_doctor.why.responses import parsed
-from symphony_doctor.why.stored import DirectRead, ObjectDescription, Operation, Revision, SourcePosition, StreamInfo
+from symphony_doctor.why.responses import decode_or_none
+from symphony_doctor.why.stored import (
+    DirectRead,
+    EntryOperation,
+    ObjectDescription,
+    Revision,
+    SourcePosition,
+    StreamInfoWithSubjects,
+)
 
 READ_REQUESTS: Final = ("$JS.API.STREAM.INFO.*", "$JS.API.STREAM.MSG.GET.*", "$JS.API.DIRECT.GET.>")
 """The permissions that a reader needs."""
@@ -35,8 +42,12 @@ _MAX_SUBJECT_BYTES: Final = 2048
 
 _SECONDS_PER_UNIT: Final = {"h": 3600, "m": 60, "s": 1, "ms": 1e-3, "us": 1e-6, "\N{MICRO SIGN}s": 1e-6, "ns": 1e-9}
 _DURATION_PART: Final = r"([0-9]{1,20}(?:\.[0-9]{0,20})?|\.[0-9]{1,20})(h|ms|m|s|[un\N{MICRO SIGN}]s)"
-_MARKER_REASONS: Final = {"MaxAge": Operation.EXPIRED, "Purge": Operation.REMOVED, "Remove": Operation.REMOVED}
-_OPERATIONS: Final = {"DEL": Operation.DELETED, "PURGE": Operation.PURGED}
+_MARKER_REASONS: Final = {
+    "MaxAge": EntryOperation.EXPIRED,
+    "Purge": EntryOperation.REMOVED,
+    "Remove": EntryOperation.REMOVED,
+}
+_OPERATIONS: Final = {"DEL": EntryOperation.DELETED, "PURGE": EntryOperation.PURGED}
 
 
 class _StoredMessage(Struct, frozen=True):
@@ -90,7 +101,7 @@ class StreamReader:
         """Tell whether the user may get the state of the stream, and messages from the leader."""
         return self.can_ask_leader and self._client.can_publish(f"$JS.API.STREAM.INFO.{self.stream}")
 
-    async def info(self, subjects: str = "") -> Evidence[StreamInfo]:
+    async def info(self, subjects: str = "") -> Evidence[StreamInfoWithSubjects]:
         """Return the state of the stream, with the counts of the ``subjects`` that match a pattern.
 
         The result is an absence if the stream does not exist.
@@ -99,14 +110,14 @@ class StreamReader:
         reply = await self._request(request, {"subjects_filter": subjects} if subjects else {})
         if isinstance(reply, Missing):
             return reply
-        info = parsed(reply.data, StreamInfo)
+        info = decode_or_none(reply.data, StreamInfoWithSubjects)
         if info is None:
             return self._refusal(request, reply)
         if info.config.num_replicas > 1 and not info.cluster.leader:
             return Missing.of(Reason.UNEXPECTED_RESPONSE, request, "the state of a replica without a leader")
         return Seen(info, request)
 
-    async def subjects(self, info: StreamInfo) -> Evidence[dict[str, int]]:
+    async def subjects(self, info: StreamInfoWithSubjects) -> Evidence[dict[str, int]]:
         """Return the number of messages of each subject, unless the stream has too many subjects."""
         if info.state.num_subjects > MAX_SUBJECTS:
             return Missing.of(Reason.NOT_READ, f"{info.state.num_subjects:,} subjects", "are too many to list")
@@ -142,7 +153,7 @@ class StreamReader:
 
         def add_report(data: bytes) -> bool:
             """Keep the trace report of one server, and return whether all servers have reported."""
-            reports.append(parsed(data, TraceReport) or TraceReport())
+            reports.append(decode_or_none(data, TraceReport) or TraceReport())
             return is_whole_trace(reports)
 
         try:
@@ -173,7 +184,7 @@ class StreamReader:
         reply = await self._request(request, body)
         if isinstance(reply, Missing):
             return reply
-        response = parsed(reply.data, _ApiResponse) or _ApiResponse()
+        response = decode_or_none(reply.data, _ApiResponse) or _ApiResponse()
         if response.message is not None:
             return Seen(_revision_of(response.message), request)
         if response.error is not None and response.error.err_code == NO_MESSAGE:
@@ -189,7 +200,7 @@ class StreamReader:
 
     def _refusal(self, request: str, reply: Message) -> Missing:
         """Return why a reply has no result: the stream does not exist, or the response is unexpected."""
-        response = parsed(reply.data, _ApiResponse) or _ApiResponse()
+        response = decode_or_none(reply.data, _ApiResponse) or _ApiResponse()
         error = response.error
         if error is not None and error.err_code == NO_STREAM:
             return Missing.of(Reason.NOT_FOUND, f"stream {self.stream}")
@@ -243,17 +254,17 @@ def headers_in(block: bytes, *, prefer_last: bool = False) -> dict[str, str]:
 def _revision_of(message: _StoredMessage) -> Revision:
     """Return the metadata of a stored message, from its headers and, for an object, from its description."""
     headers = headers_in(message.hdrs)
-    operation = _OPERATIONS.get(headers.get("KV-Operation", ""), Operation.WRITTEN)
+    operation = _OPERATIONS.get(headers.get("KV-Operation", ""), EntryOperation.WRITTEN)
     # the reason in a marker of the server overrides the operation of a client
     operation = _MARKER_REASONS.get(headers.get("Nats-Marker-Reason", ""), operation)
 
     description = None
     # a message on $O.STORE.M.NAME is the description of an object
     store_match = re.match(r"\$O\.([^.]+)\.M\.", message.subject)
-    if store_match and operation is Operation.WRITTEN:
-        object_info = parsed(message.data, _ObjectInfo)
+    if store_match and operation is EntryOperation.WRITTEN:
+        object_info = decode_or_none(message.data, _ObjectInfo)
         if object_info is not None and object_info.deleted:
-            operation = Operation.DELETED
+            operation = EntryOperation.DELETED
         elif object_info is not None:
             store_name = store_match[1]
             description = _object_description(object_info, Bucket(f"OBJ_{store_name}"))

@@ -32,11 +32,11 @@ from symphony_doctor.why.responses import (
     CLIENT,
     ROUTE,
     AccountState,
+    ConnectedClient,
     Event,
     Hop,
+    ImportOrExport,
     LiveEvidence,
-    Peer,
-    Share,
     Subscription,
     clients_in,
     subscriptions_in,
@@ -393,7 +393,9 @@ def _is_served_by_servers(context: RequestContext, hop: Hop, subscriptions: list
     return hop.subject.startswith("$") and bool(served_subjects)
 
 
-def _reply_faults(context: RequestContext, hop: Hop, peer: Peer, subscription: Subscription) -> Iterator[Note]:
+def _reply_faults(
+    context: RequestContext, hop: Hop, peer: ConnectedClient, subscription: Subscription
+) -> Iterator[Note]:
     """Yield a possible cause if ``peer``, a subscriber in the account of ``hop``, seems not to reply.
 
     It may lack the permission to reply, or have received messages and sent none. That matters only for a request to a
@@ -417,7 +419,9 @@ def _reply_faults(context: RequestContext, hop: Hop, peer: Peer, subscription: S
         yield _only_listens_note(context, peer, subscription, is_imported=is_imported)
 
 
-def _only_listens_note(context: RequestContext, peer: Peer, subscription: Subscription, *, is_imported: bool) -> Note:
+def _only_listens_note(
+    context: RequestContext, peer: ConnectedClient, subscription: Subscription, *, is_imported: bool
+) -> Note:
     """Return the possible cause that a subscriber has received requests, and has never sent a message."""
     detail = f"It has received {plural(subscription.msgs, 'message')} on {subscription.subject}, and sent none."
     if not is_imported and not gaps_in_streams(context):
@@ -532,7 +536,7 @@ def _nearest_stream(context: RequestContext, subject: str) -> Stream | None:
     return max(candidates, key=resemblance, default=None)
 
 
-def _matching_imports(live: LiveEvidence, account: str, subject: str, kind: str) -> list[Share]:
+def _matching_imports(live: LiveEvidence, account: str, subject: str, kind: str) -> list[ImportOrExport]:
     """Return an account's ``stream`` or ``service`` imports of a subject, from the first server or else its JWT."""
     states = live.account_states(account)
     if not states:

@@ -33,7 +33,7 @@ _CLAIMS_OF_SCOPE = (
 """The claims that a user must leave to the template of its scoped signing key."""
 
 
-class Refusal(Struct, frozen=True):
+class LoginRefusal(Struct, frozen=True):
     """A reason why a server refuses a user. ``setting`` is a sentence that names the field and its owner."""
 
     title: str
@@ -117,7 +117,9 @@ def permissions_in(rights: Mapping[str, Any]) -> Permissions | None:
     return permissions
 
 
-def refusal_reasons(cluster: Cluster, user: Jwt, account_claims: Mapping[str, Any], now: float) -> Iterator[Refusal]:
+def refusal_reasons(
+    cluster: Cluster, user: Jwt, account_claims: Mapping[str, Any], now: float
+) -> Iterator[LoginRefusal]:
     """Yield reasons in the keys and the form of its JWT why a server has refused a user, the most certain first.
 
     The table of settings has the claims that restrict a login.
@@ -127,10 +129,10 @@ def refusal_reasons(cluster: Cluster, user: Jwt, account_claims: Mapping[str, An
     yield from _signing_faults(cluster, user, name)
     for subject in _invalid_subjects(rights_of(user, account_claims)):
         fix = "Reissue the user. In a shell, put a subject that begins with $ in single quotation marks"
-        yield Refusal(f"The permissions of user {name} have the invalid subject {subject[:100]!r}", fix)
+        yield LoginRefusal(f"The permissions of user {name} have the invalid subject {subject[:100]!r}", fix)
     fix = "Check that the client signs with the seed of this JWT. Else reissue both"
     setting = "The doctor sees no fault in the user's JWT. The client's seed may not be that of the key in its sub."
-    yield Refusal(f"The server refuses user {name}", fix, setting)
+    yield LoginRefusal(f"The server refuses user {name}", fix, setting)
 
 
 def _invalid_subjects(rights: Mapping[str, Any]) -> Iterator[str]:
@@ -143,7 +145,7 @@ def _invalid_subjects(rights: Mapping[str, Any]) -> Iterator[str]:
                 yield from (subject for subject in map(str, subjects) if "" in subject.split("."))
 
 
-def _issuer_faults(cluster: Cluster, user: Jwt, user_name: str, now: float) -> Iterator[Refusal]:
+def _issuer_faults(cluster: Cluster, user: Jwt, user_name: str, now: float) -> Iterator[LoginRefusal]:
     """Yield the reasons for a refused login that lie in the issuer or the validity of a user's JWT.
 
     The JWT can name another account than the one whose key has signed it. It can also have an unknown issuer, be
@@ -164,11 +166,11 @@ def _issuer_faults(cluster: Cluster, user: Jwt, user_name: str, now: float) -> I
     title_start, title_end, fix = fault
     title = f"{title_start}{user_name}{title_end}"
     if named_account is not None and named_account.token.has_revoked(token):
-        yield Refusal(title, fix, f"The revocations in the JWT of account {named_account.name} include this user.")
+        yield LoginRefusal(title, fix, f"The revocations in the JWT of account {named_account.name} include this user.")
     elif signing_account is None and not is_expired:
         yield _unknown_issuer_refusal(user, named_account, title, fix)
     else:
-        yield Refusal(title, fix, "")
+        yield LoginRefusal(title, fix, "")
 
 
 def _names_wrong_account(user: Jwt, named_account: Account | None, signing_account: Account) -> bool:
@@ -182,11 +184,11 @@ def _names_wrong_account(user: Jwt, named_account: Account | None, signing_accou
     return bool(user.issuer_account) and named_account is not signing_account
 
 
-def _unknown_issuer_refusal(user: Jwt, named_account: Account | None, title: str, fix: str) -> Refusal:
+def _unknown_issuer_refusal(user: Jwt, named_account: Account | None, title: str, fix: str) -> LoginRefusal:
     """Return the refusal of a user whose JWT was signed by a key of no known account, which may just not be pushed."""
     fix += ". If the account or its key is new, push the account JWT instead (`nsc push`)"
     setting = f"The iss of the user's JWT is {cut_middle(user.issuer)}. {_keys_of(named_account, user)}"
-    return Refusal(title, fix, setting)
+    return LoginRefusal(title, fix, setting)
 
 
 def _account_with_key(cluster: Cluster, key: str) -> Account | None:
@@ -197,14 +199,14 @@ def _account_with_key(cluster: Cluster, key: str) -> Account | None:
     return None
 
 
-def _wrong_account_refusal(user: Jwt, user_name: str, signing_account: Account) -> Refusal:
+def _wrong_account_refusal(user: Jwt, user_name: str, signing_account: Account) -> LoginRefusal:
     """Return the reason that a user's issuer_account is wrong or absent, although a key of an account signed it."""
     if not user.issuer_account:
         title = f"A signing key signed user {user_name}, but its JWT lacks issuer_account"
-        return Refusal(title, f"Set it to {signing_account.key}")
+        return LoginRefusal(title, f"Set it to {signing_account.key}")
     title = f"The JWT of user {user_name} has an issuer_account that has not signed it"
     fix = "Reissue it with a key of the right account, and with that account as issuer_account"
-    return Refusal(title, fix, f"Its iss is a key of account {signing_account.name}.")
+    return LoginRefusal(title, fix, f"Its iss is a key of account {signing_account.name}.")
 
 
 def _keys_of(account: Account | None, user: Jwt) -> str:
@@ -217,7 +219,7 @@ def _keys_of(account: Account | None, user: Jwt) -> str:
     return f"Account {account.name} has {field} = {keys}." if keys else f"Account {account.name} has no signing_keys."
 
 
-def _signing_faults(cluster: Cluster, user: Jwt, user_name: str) -> Iterator[Refusal]:
+def _signing_faults(cluster: Cluster, user: Jwt, user_name: str) -> Iterator[LoginRefusal]:
     """Yield a reason if the key that signed a user may not sign such a JWT.
 
     A scoped signing key may sign only users without their own permissions and limits. An account's own key may sign
@@ -231,12 +233,12 @@ def _signing_faults(cluster: Cluster, user: Jwt, user_name: str) -> Iterator[Ref
         title = f"User {user_name} has permissions or limits, which its scoped signing key forbids"
         claim_names = first_few(forbidden_claims, 4)
         setting = f"The account's signing_keys have a template for it, and the user has {claim_names}."
-        yield Refusal(title, "Reissue it without them", setting)
+        yield LoginRefusal(title, "Reissue it without them", setting)
 
     is_signed_by_account_key = user.issuer == token.account
     if is_signed_by_account_key and any(operator.strict_signing for operator in operators_of(cluster)):
         title = f"The account key signed user {user_name}; the operator requires signing keys"
-        yield Refusal(title, "Reissue it with a signing key")
+        yield LoginRefusal(title, "Reissue it with a signing key")
 
 
 def _claims_forbidden_by_scope(user: Jwt) -> list[str]:

@@ -9,7 +9,7 @@ from msgspec.structs import asdict
 
 from symphony_doctor.formats.nats.known_errors import KnownError
 from symphony_doctor.formats.printable import one_line
-from symphony_doctor.reports.text.page import Page, cut
+from symphony_doctor.reports.text.page import TextPage, cut
 from symphony_doctor.why.complaint import Complaint
 from symphony_doctor.why.context import LinkState
 from symphony_doctor.why.report import SCHEMA
@@ -41,7 +41,7 @@ def _links_of(complaint: Complaint, error: KnownError) -> list[str]:
 
 def to_screen(complaint: Complaint, error: KnownError, width: int, *, color: bool) -> str:
     """Return the usual cause of an error, and the questions that a cluster would answer."""
-    page = Page(width)
+    page = TextPage(width)
     page.add((cut(one_line(f'Why: "{complaint.error}"'), width), "bold"))
     page.wrap([(error.meaning or "The doctor does not know this error. It would search the logs for it.", "")])
     page.blank()

@@ -21,7 +21,7 @@ from symphony_doctor.model.subjects import selects_all
 from symphony_doctor.probe.client import Client, Message, StepError
 from symphony_doctor.why.complaint import Complaint
 from symphony_doctor.why.operations import ACCOUNT_INFO, written_subjects
-from symphony_doctor.why.responses import DUPLICATE, STORED, Event, Listened, Write, parsed
+from symphony_doctor.why.responses import DUPLICATE, STORED, Event, Listened, Write, decode_or_none
 from symphony_doctor.why.stream_reader import headers_in
 
 _T = TypeVar("_T")
@@ -172,7 +172,7 @@ class WriteWatch:
         """Return the response to a request; ``None`` if the user may not send it, or none comes in time."""
         with suppress(TimeoutError, StepError):
             reply = await asyncio.wait_for(self._client.request(subject), _LEADER_TIMEOUT_SECONDS)
-            return parsed(reply.data, kind)
+            return decode_or_none(reply.data, kind)
         if self._client.lost is not None:
             raise self._client.lost
         return None
@@ -194,7 +194,7 @@ class WriteWatch:
             write = Write(message.subject, _obeyed_headers(message.headers))
             self._listened.writes.append(write)
             self._writes[message.reply] = write
-        elif acknowledgement := parsed(message.data, _Acknowledgement):
+        elif acknowledgement := decode_or_none(message.data, _Acknowledgement):
             error = acknowledgement.error
             outcome = DUPLICATE if acknowledgement.duplicate else STORED
             self._responses[message.subject] = error.text[:200] if error else outcome

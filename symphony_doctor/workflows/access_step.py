@@ -94,7 +94,7 @@ def _has_unread_running_node(session: ChangeSession) -> bool:
     return any(node.name in running and "files" not in node.sources for node in session.report.nodes)
 
 
-def diagnosis(session: ChangeSession) -> str:
+def diagnosis_command_line(session: ChangeSession) -> str:
     """Return the command that diagnoses all nodes."""
     return shell_line("symphony-doctor", "run", *session.request.options, *ssh_option(session))
 
@@ -109,7 +109,7 @@ def refusal_with_next_command(session: ChangeSession, refusal: Refusal, options:
     if ssh and unread_key_candidates(cluster, session.access):
         return f"{refusal.reason}. {offer(session, (*ssh, *options))}"
     if any(node.is_down or is_cut_off(cluster, node) for node in cluster.nodes):
-        return f"{refusal.reason}. To find the cause, run:\n  {diagnosis(session)}"
+        return f"{refusal.reason}. To find the cause, run:\n  {diagnosis_command_line(session)}"
     return refusal.reason
 
 
@@ -117,7 +117,7 @@ def accounts_needing_keys(session: ChangeSession, accounts: Iterable[str]) -> se
     """Return the accounts that allow a login only with a temporary signing key, if the seeds can make one."""
     access = session.access
     cluster = session.cluster
-    nodes_with_operator_seed = access.holders(trusted_signers(cluster), cluster)
+    nodes_with_operator_seed = access.nodes_with_seeds(trusted_signers(cluster), cluster)
     if not nodes_with_operator_seed:
         return set()
     return {account for account in set(accounts) if not access.has_key(account, cluster)}
@@ -195,7 +195,7 @@ async def get_system_account(
     if may_lose_data and not dialogue.agrees_to_loss("Streams in memory lose their messages", plan.node):
         raise Declined("Nothing was changed")
     async with session.change() as change, adding_key(change, plan):
-        dialogue.tell("The key stays, however the rest of the plan ends.\n")
+        dialogue.notify("The key stays, however the rest of the plan ends.\n")
     session.confirm_next_plan()
 
 

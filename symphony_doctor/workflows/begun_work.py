@@ -13,7 +13,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from symphony_doctor.changes.session import ChangeSession
-from symphony_doctor.changes.unfinished_work import Work, WorkFile, identity_of
+from symphony_doctor.changes.unfinished_work import PlannedWork, WorkFile, identity_of
 from symphony_doctor.model.plan import Permit
 from symphony_doctor.safety.recovery import server_id, still_runs
 from symphony_doctor.workflows.fix.planner import WholePlan
@@ -30,7 +30,7 @@ class FixWork:
         self._session = session
         self._file = WorkFile(session.journal, session.dialogue.warn)
         """lets a later diagnosis report this call if it is interrupted"""
-        self._work: Work | None = None
+        self._work: PlannedWork | None = None
         """the work of all confirmed plans so far; ``None`` before the first"""
 
     @contextmanager
@@ -50,20 +50,20 @@ class FixWork:
         self._file.write(self._work)
 
 
-def join_work(session: ChangeSession, primary: str, identity: str) -> Work | None:
+def join_work(session: ChangeSession, primary: str, identity: str) -> PlannedWork | None:
     """Return the record of the join of a ``primary``; ``None`` within `fix`, which records it among its own work."""
     if "join" not in session.options.typed:
         return None
     arguments = _repeatable_arguments(session)
     directory = _needed_working_directory(arguments)
-    return Work(
+    return PlannedWork(
         command="join", identity=identity, at=time.time(), job=primary, arguments=arguments, directory=directory
     )
 
 
 def restart_work(
     session: ChangeSession, job: str, names: Collection[str], begun: Collection[str], command: str
-) -> Work:
+) -> PlannedWork:
     """Return the record from which a later diagnosis reports an interrupted restart of the nodes in ``names``.
 
     ``job`` is the same for calls that continue each other. ``begun`` are the nodes that an earlier call has stopped;
@@ -71,7 +71,7 @@ def restart_work(
     arguments are stored with it.
     """
     arguments = () if command else _repeatable_arguments(session)
-    return Work(
+    return PlannedWork(
         command="restart",
         identity=identity_of(session.cluster),
         at=time.time(),
@@ -83,7 +83,7 @@ def restart_work(
     )
 
 
-def _fix_work(session: ChangeSession, whole_plan: WholePlan, earlier: Work | None) -> Work:
+def _fix_work(session: ChangeSession, whole_plan: WholePlan, earlier: PlannedWork | None) -> PlannedWork:
     """Return the record of a plan's work, merged with that of the ``earlier`` rounds of the same call.
 
     If `fix` is interrupted, a later diagnosis uses it to name the remaining work and the command that continues it.
@@ -91,7 +91,7 @@ def _fix_work(session: ChangeSession, whole_plan: WholePlan, earlier: Work | Non
     cluster = session.cluster
     steps = whole_plan.plan.steps
     if earlier is None:
-        earlier = Work(command="fix", identity=identity_of(cluster), at=0.0)
+        earlier = PlannedWork(command="fix", identity=identity_of(cluster), at=0.0)
 
     servers_to_restart = {name: server_id(cluster, name) for name in nodes_with_new_files(steps)}
     controlled_nodes = _controlled_nodes(whole_plan)
@@ -124,7 +124,7 @@ def _controlled_nodes(whole_plan: WholePlan) -> set[str]:
     return nodes
 
 
-def _remaining_after_fix(work: Work, session: ChangeSession, codes: Collection[str]) -> Work | None:
+def _remaining_after_fix(work: PlannedWork, session: ChangeSession, codes: Collection[str]) -> PlannedWork | None:
     """Return the part of abandoned ``work`` that remains after `fix` has finished for the checks with ``codes``.
 
     Return ``None`` if nothing remains. The work of another command or cluster stays as it is.

@@ -28,7 +28,7 @@ from symphony_doctor.bundles.manifest import (
     SCHEMA,
     SNAPSHOT,
     Manifest,
-    Omitted,
+    OmittedFile,
     is_safe_name,
     to_json,
 )
@@ -50,10 +50,10 @@ from symphony_doctor.model.log import Log
 from symphony_doctor.model.offers import for_another_machine, launcher, node_options
 from symphony_doctor.model.report import Report
 from symphony_doctor.reports import FORMATS
-from symphony_doctor.reports._summary import lacking_lines
+from symphony_doctor.reports._summary import missing_evidence_lines
 from symphony_doctor.reports._words import listing
 from symphony_doctor.secrets.redaction import Secrets
-from symphony_doctor.sources.bundle import Origin
+from symphony_doctor.sources.bundle import BundleOrigin
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.files.file_system import LOCAL, FileSystem, LogFiles, UnreachedError
 from symphony_doctor.sources.files.reading import read_text, text_of
@@ -99,7 +99,7 @@ class _Reports(Struct, frozen=True):
     as_text: BundleFile
 
 
-def render_reports(cluster: Cluster, origin: Origin, judging: Judging, secrets: Secrets) -> _Reports:
+def render_reports(cluster: Cluster, origin: BundleOrigin, judging: Judging, secrets: Secrets) -> _Reports:
     """Return the report on a cluster by all checks, and that report as `run` writes it: as JSON and as text.
 
     Its commands are for the ``origin``, the machine that collects the bundle. ``judging`` has the checks' settings.
@@ -358,7 +358,7 @@ async def make_bundle(request: Request, output: Path | None, options: BundleOpti
         shown_cluster = cluster_of(shown_snapshot)
         collection = collection.renamed(shown_name)
 
-    origin = Origin(Path(), shown_name(host), collection)
+    origin = BundleOrigin(Path(), shown_name(host), collection)
     reports = render_reports(shown_cluster, origin, request.judging, secrets)
     # read the logs before `_mask_and_fit`: they can reveal secrets that must be masked in the reports too
     texts = list(readable_texts(collected, cluster, shown_cluster, options.since, pseudonyms))
@@ -386,7 +386,7 @@ async def make_bundle(request: Request, output: Path | None, options: BundleOpti
     manifest = write_bundle(path, manifest, files, secrets)
     names_path = write_names(path, pseudonyms.mapping, os.environ) if pseudonyms is not None else None
     lacking = (
-        *lacking_lines(coverage(cluster), cluster.unseen),
+        *missing_evidence_lines(coverage(cluster), cluster.unseen),
         *_not_collected(cluster, request),
         *_missing_profiles(collected.profiles, cluster),
     )
@@ -422,7 +422,7 @@ async def _collect(request: Request, options: BundleOptions) -> _Collected:
 
 def _mask_and_fit(
     evidence: list[BundleFile], reports: _Reports, texts: list[BundleFile], secrets: Secrets, limit_bytes: int
-) -> tuple[list[BundleFile], tuple[Omitted, ...]]:
+) -> tuple[list[BundleFile], tuple[OmittedFile, ...]]:
     """Mask the secrets in all files. Return the files that fit, and those omitted for their size or for a secret.
 
     The ``texts``, such as logs, and the text and HTML reports are optional. Raises ``InputError`` if the evidence, the
@@ -503,9 +503,9 @@ def _lacks_server_state(cluster: Cluster) -> bool:
     )
 
 
-def _omitted_parts(options: BundleOptions, answers: Answers) -> Iterator[Omitted]:
+def _omitted_parts(options: BundleOptions, answers: Answers) -> Iterator[OmittedFile]:
     """Yield the manifest's entries for the excluded parts, and for the responses that were dropped for their size."""
     for part in sorted(options.left_out):
-        yield Omitted(part, size=0, why=f"--exclude {part}")
+        yield OmittedFile(part, size=0, why=f"--exclude {part}")
     if answers.dropped:
-        yield Omitted(f"{answers.dropped} server responses", size=0, why="the total is too large")
+        yield OmittedFile(f"{answers.dropped} server responses", size=0, why="the total is too large")

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from symphony_doctor.bundles.collection import Collection, may_have_pseudonym
 from symphony_doctor.changes.node_services import likely_service, services_in
 from symphony_doctor.engine.diagnose import diagnose
-from symphony_doctor.model.cluster import BUNDLE_MARK, Cluster, Node
+from symphony_doctor.model.cluster import BUNDLE_SEPARATOR, Cluster, Node
 from symphony_doctor.model.command import Command
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.finding import CommandHost, Remedy
@@ -26,7 +26,7 @@ from symphony_doctor.model.identity import Token
 from symphony_doctor.model.judging import Judging
 from symphony_doctor.model.offers import PROGRAM
 from symphony_doctor.model.report import Report, ReportedFinding
-from symphony_doctor.sources.bundle import Origin, read_bundle
+from symphony_doctor.sources.bundle import BundleOrigin, read_bundle
 from symphony_doctor.sources.nats.credentials import Credentials
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.remote.container_host import ContainerUrlError, is_container, parse_container
@@ -50,7 +50,7 @@ class _Machine(Struct, frozen=True):
     nodes: dict[str, NodeDirectory]
 
 
-def surroundings_at(origins: Sequence[Origin]) -> Surroundings:
+def surroundings_at(origins: Sequence[BundleOrigin]) -> Surroundings:
     """Return the working directory and the options for printed steps, from the first of the bundles' origins.
 
     With several origins, the working directory is empty, so that relative paths stay relative.
@@ -59,7 +59,9 @@ def surroundings_at(origins: Sequence[Origin]) -> Surroundings:
     return Surroundings(here=collection.working_directory if len(origins) == 1 else "", options=collection.options)
 
 
-def with_commands_at_origin(report: Report, cluster: Cluster, origins: Sequence[Origin], judging: Judging) -> Report:
+def with_commands_at_origin(
+    report: Report, cluster: Cluster, origins: Sequence[BundleOrigin], judging: Judging
+) -> Report:
     """Add the commands of `fix` to a report on bundles, and adapt all commands to the machine where they must run.
 
     ``origins`` has the machine that collected each bundle. The command for the whole report is for the first one.
@@ -87,7 +89,7 @@ def with_commands_at_origin(report: Report, cluster: Cluster, origins: Sequence[
 
 
 def _offers_of_several(
-    report: Report, cluster: Cluster, origins: Sequence[Origin], machines: Sequence[_Machine], judging: Judging
+    report: Report, cluster: Cluster, origins: Sequence[BundleOrigin], machines: Sequence[_Machine], judging: Judging
 ) -> dict[str, ReportedFinding]:
     """Return the root findings that `fix` can repair, by id, each with its commands for one of several machines.
 
@@ -120,7 +122,7 @@ def _machine_for(reported: ReportedFinding, machines: Sequence[_Machine]) -> _Ma
     return machines[0]
 
 
-def _machine_of(origin: Origin, cluster: Cluster, *, is_only_bundle: bool) -> _Machine:
+def _machine_of(origin: BundleOrigin, cluster: Cluster, *, is_only_bundle: bool) -> _Machine:
     """Describe the machine that collected a bundle. If just one node is installed there, it gets that node's name.
 
     ``is_only_bundle`` means that the ``cluster`` was read from no other bundle.
@@ -133,7 +135,7 @@ def _machine_of(origin: Origin, cluster: Cluster, *, is_only_bundle: bool) -> _M
     return _Machine(bundle=origin.path, host=host, collection=origin.collection, nodes=directories)
 
 
-def _directories_read_by(origin: Origin, cluster: Cluster, *, is_only_bundle: bool) -> dict[str, NodeDirectory]:
+def _directories_read_by(origin: BundleOrigin, cluster: Cluster, *, is_only_bundle: bool) -> dict[str, NodeDirectory]:
     """Return the directories whose files are in the bundle of an origin, by the name of their node.
 
     ``is_only_bundle`` means that the ``cluster`` was read from no other bundle.
@@ -141,7 +143,7 @@ def _directories_read_by(origin: Origin, cluster: Cluster, *, is_only_bundle: bo
     directories = {}
     for node in cluster.nodes:
         # if several bundles have the same directory, it is written as BUNDLE#bundle:DIRECTORY
-        bundle_path, _, place = (node.directory or "").rpartition(BUNDLE_MARK)
+        bundle_path, _, place = (node.directory or "").rpartition(BUNDLE_SEPARATOR)
         if bundle_path:
             is_in_bundle = bundle_path == str(origin.path)
         else:
@@ -281,13 +283,13 @@ def _with_real_directory(argument: str, machine: _Machine, nodes: Iterable[Node]
 
     That is the directory itself if the machine has read it or if it is a URL already, and otherwise an SSH URL.
     """
-    if BUNDLE_MARK not in argument:
+    if BUNDLE_SEPARATOR not in argument:
         return argument
     for node in nodes:
         if node.directory is None or not argument.endswith(node.directory):
             continue
         prefix = argument.removesuffix(node.directory)
-        _, _, directory = node.directory.rpartition(BUNDLE_MARK)
+        _, _, directory = node.directory.rpartition(BUNDLE_SEPARATOR)
         is_reached = node.name in machine.nodes and machine.nodes[node.name].place == directory
         if is_reached or is_remote(directory):
             return f"{prefix}{directory}"

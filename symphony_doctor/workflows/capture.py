@@ -16,7 +16,7 @@ from symphony_doctor.errors import DoctorError, InputError
 from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.report import Report
-from symphony_doctor.model.sizes import size_words
+from symphony_doctor.model.sizes import format_size
 from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.bundle import BundleOptions, make_bundle
@@ -105,7 +105,7 @@ class Capturer:
         disk = shutil.disk_usage(self._directory)
         room = disk.free - int(min(_RESERVE_SHARE * disk.total, _MAX_RESERVE_BYTES))
         if room <= 0:
-            raise InputError(f"only {size_words(disk.free)} are free in {self._directory}")
+            raise InputError(f"only {format_size(disk.free)} are free in {self._directory}")
         return room
 
     def _remove_old(self, newest: Path) -> None:

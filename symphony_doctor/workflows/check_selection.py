@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from pathlib import Path
 
-from symphony_doctor.engine.load import Loaded, load
+from symphony_doctor.engine.load import LoadedChecks, load
 from symphony_doctor.engine.providers import Provider, directory_provider, installed_providers
 from symphony_doctor.engine.select import check_judging, select
 from symphony_doctor.errors import UnknownCode
@@ -14,7 +14,7 @@ from symphony_doctor.model.command import doctor_command
 from symphony_doctor.model.judging import DEFAULT_JUDGING, Judging
 
 
-def load_checks(directories: tuple[Path, ...] | None, judging: Judging = DEFAULT_JUDGING) -> Loaded:
+def load_checks(directories: tuple[Path, ...] | None, judging: Judging = DEFAULT_JUDGING) -> LoadedChecks:
     """Load the installed checks and those in ``directories``, and validate the user's settings in ``judging``.
 
     A command that has no ``--checks-dir`` option passes ``None``. The settings may then name unknown codes, which can
@@ -33,12 +33,12 @@ def providers(directories: tuple[Path, ...]) -> tuple[Provider, ...]:
     return (*installed_providers(), *(directory_provider(directory) for directory in directories))
 
 
-def not_loaded(loaded: Loaded) -> tuple[str, ...]:
+def not_loaded(loaded: LoadedChecks) -> tuple[str, ...]:
     """Return a message for each provider or check that failed to load."""
     return tuple(f"checks of {broken.origin}: {broken.error}" for broken in loaded.broken)
 
 
-def choose(loaded: Loaded, wanted: Iterable[str], ignored: Iterable[str]) -> tuple[Check, ...]:
+def choose(loaded: LoadedChecks, wanted: Iterable[str], ignored: Iterable[str]) -> tuple[Check, ...]:
     """Return the ``wanted`` checks without the ``ignored`` ones, each given by code, family (``CF``) or name.
 
     Raises ``UnknownCode`` for a wanted check that only `probe` runs, and for an unknown one. The latter error also
@@ -56,7 +56,7 @@ def choose(loaded: Loaded, wanted: Iterable[str], ignored: Iterable[str]) -> tup
         raise _with_load_failures(error, loaded) from None
 
 
-def _with_load_failures(error: UnknownCode, loaded: Loaded) -> UnknownCode:
+def _with_load_failures(error: UnknownCode, loaded: LoadedChecks) -> UnknownCode:
     """Add the checks that failed to load to an error: the unknown code may be one of theirs."""
     message = str(error)
     failures = not_loaded(loaded)

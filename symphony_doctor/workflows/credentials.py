@@ -13,11 +13,11 @@ from symphony_doctor.join.text import wrapped
 from symphony_doctor.model.action import Access, Refusal, RepairRefused
 from symphony_doctor.model.command import doctor_command
 from symphony_doctor.model.keys import system_account
-from symphony_doctor.sources.nats.own_users import USER_INFO, Signer
+from symphony_doctor.sources.nats.own_users import USER_INFO, UserSigner
 from symphony_doctor.workflows.access_step import refusal_with_next_command
 
 
-async def find_signer(session: ChangeSession) -> Signer | None:
+async def find_signer(session: ChangeSession) -> UserSigner | None:
     """Return a signer of system users that the servers accept, and add a key for it if necessary.
 
     Return ``None`` after a dry run. Raises ``DoctorError``.
@@ -29,11 +29,11 @@ async def find_signer(session: ChangeSession) -> Signer | None:
         if seed is None:
             seed = await _add_key(session, account)
         elif session.options.dry_run:
-            session.dialogue.tell("symphony.config has a seed for the system account. The cluster needs no change.")
+            session.dialogue.notify("symphony.config has a seed for the system account. The cluster needs no change.")
             return None
     except RepairRefused as error:
         raise NotDoneError(f"cannot make credentials: {error}") from None
-    return Signer(account, seed, "") if seed is not None else None
+    return UserSigner(account, seed, "") if seed is not None else None
 
 
 async def _working_seed(session: ChangeSession, account: str) -> str | None:

@@ -21,7 +21,7 @@ from symphony_doctor.changes.unfinished_work import abandoned_work
 from symphony_doctor.console.invocation import remember
 from symphony_doctor.console.output import is_ascii, is_colored, is_interactive, write_clean
 from symphony_doctor.console.progress import checking_notice
-from symphony_doctor.console.wait_messages import tell_futile, tell_interrupted, tell_waiting
+from symphony_doctor.console.wait_messages import print_futile_wait, print_interrupted, print_waiting
 from symphony_doctor.engine.diagnose import diagnose, report_of
 from symphony_doctor.engine.ineffective import Ineffective
 from symphony_doctor.engine.summarise import summarise
@@ -41,7 +41,7 @@ from symphony_doctor.sources.deadline import pause_after
 from symphony_doctor.sources.nats.credentials import by_account
 from symphony_doctor.sources.node_hosts import NodeHosts
 from symphony_doctor.sources.request import Request
-from symphony_doctor.steps.surroundings import Access, Surroundings
+from symphony_doctor.steps.surroundings import NatsCliAccess, Surroundings
 from symphony_doctor.terminal.prose import wrapped_for
 from symphony_doctor.workflows.gather import pause_or_stop
 from symphony_doctor.workflows.next_command import credentials_command, with_next_command
@@ -49,7 +49,7 @@ from symphony_doctor.workflows.second_sample import Sampler
 from symphony_doctor.workflows.unasked_peers import without_failed_peers
 
 if TYPE_CHECKING:
-    from symphony_doctor.sources.bundle import Origin
+    from symphony_doctor.sources.bundle import BundleOrigin
 
 _PAUSE_SECONDS = 1.0
 """Seconds between two diagnoses while waiting."""
@@ -108,9 +108,9 @@ async def with_feasible_commands(
     needs_dry_runs = is_live and any(root.is_offered or root.join_arguments for root in offered.roots)
     if not needs_dry_runs:
         return offered
-    from symphony_doctor.workflows.fix.obstacles import find_obstacles
+    from symphony_doctor.workflows.fix.obstacles import find_dry_run_refusals
 
-    refusals = await find_obstacles(offered, cluster, request)
+    refusals = await find_dry_run_refusals(offered, cluster, request)
     if not refusals:
         return offered
     return with_offered_commands(report, cluster, request, given, attempted, refusals)
@@ -151,7 +151,7 @@ def with_offered_commands(
     return with_direction_commands(report, cluster, request, options, services, given)
 
 
-def _origins(request: Request) -> list[Origin]:
+def _origins(request: Request) -> list[BundleOrigin]:
     """Read on which machine, and how, each bundle of the request was collected."""
     from symphony_doctor.sources.bundle import read_origin
 
@@ -191,7 +191,7 @@ async def diagnose_with_snapshot(
         cpu_time_before = time.process_time()
         report, cluster = await _diagnose_once(sampler, codes_to_confirm, load_problems, wait)
         if report.is_interrupted:
-            tell_interrupted()
+            print_interrupted()
             return report, cluster
         if report.is_healthy or now() >= deadline:
             return report, cluster
@@ -203,7 +203,7 @@ async def diagnose_with_snapshot(
         if not stoppable:
             await asyncio.sleep(pause)
         elif await pause_or_stop(pause):
-            tell_interrupted()
+            print_interrupted()
             return replace(report, is_interrupted=True), cluster
 
 
@@ -235,12 +235,12 @@ class _Waiting:
         if self._previous is None or not is_unchanged(self._previous, report):
             self._unchanged_since = now()
         elif max_unchanged_seconds is not None and now() - self._unchanged_since >= max_unchanged_seconds:
-            tell_futile(report)
+            print_futile_wait(report)
             return True
         self._previous = report
         # a wait that the next round will end needs no announcement
         if max_unchanged_seconds != 0:
-            tell_waiting(self._last_printed, report, self._checks, seconds_left, self._secrets)
+            print_waiting(self._last_printed, report, self._checks, seconds_left, self._secrets)
             self._last_printed = report
         return False
 
@@ -346,9 +346,9 @@ def _directory_options(request: Request) -> list[str]:
     return options
 
 
-def access_of(request: Request, cluster: Cluster) -> Access:
+def access_of(request: Request, cluster: Cluster) -> NatsCliAccess:
     """Return how NATS was reached, as options of the nats command line; a password is never one of them."""
-    return Access(
+    return NatsCliAccess(
         server=request.servers[0].text if request.servers else "",
         make_credentials=credentials_command(cluster, request),
         is_firewalled=is_firewalled(),

@@ -13,7 +13,7 @@ from typing import NamedTuple, TypeVar
 
 from msgspec.structs import replace
 
-from symphony_doctor.assemble import Scope, assemble
+from symphony_doctor.assemble import RunScope, assemble
 from symphony_doctor.console.progress import with_progress_display
 from symphony_doctor.errors import NoEvidenceError
 from symphony_doctor.model import timing
@@ -127,9 +127,9 @@ async def _take_snapshot(
     """
     if not request.bundles:
         return await _live_snapshot(request, secrets, hosts, before_retry)
-    from symphony_doctor.sources.bundle import merged, read_bundle
+    from symphony_doctor.sources.bundle import merge_bundles, read_bundle
 
-    bundled = merged(map(read_bundle, request.bundles))
+    bundled = merge_bundles(map(read_bundle, request.bundles))
     if not request.is_live:
         return bundled
     live = await _live_snapshot(request, secrets, hosts, before_retry)
@@ -180,7 +180,7 @@ def _outline(observations: Iterable[Observation]) -> Cluster:
             reduced.append(replace(observation, jetstream=NOT_ASKED))
         elif isinstance(observation, RouteProbe | LoadBalancerFile):
             reduced.append(observation)
-    return assemble(reduced, time.time(), Scope())
+    return assemble(reduced, time.time(), RunScope())
 
 
 def _has_system_user(request: Request, observations: Iterable[Observation]) -> bool:
@@ -221,7 +221,7 @@ async def _collect_consistent(
     if is_persistent:
         return first
 
-    with request.control.telling("servers", "retrying because of contradictory responses", timing.HEARTBEAT):
+    with request.control.reporting_activity("servers", "retrying because of contradictory responses", timing.HEARTBEAT):
         is_interrupted = await request.control.pause(timing.HEARTBEAT)
     if is_interrupted:
         return first
@@ -260,7 +260,7 @@ async def _take_earlier_samples(request: Request, secrets: Secrets, hosts: NodeH
             return _EarlierSamples(first, interrupted=observations)
         if first is None:
             first = Sample.of(began, observations)
-        with request.control.telling("servers", "taking the next sample", request.interval):
+        with request.control.reporting_activity("servers", "taking the next sample", request.interval):
             is_interrupted = await request.control.pause(request.interval)
         if is_interrupted:
             return _EarlierSamples(first=None, interrupted=observations)
@@ -295,7 +295,7 @@ async def pause_or_stop(seconds: float) -> bool:
 
 def cluster_of(snapshot: Snapshot) -> Cluster:
     """Assemble the cluster model that checks examine, with its earlier sample if the snapshot has one."""
-    scope = Scope(network=snapshot.network, credentials=snapshot.credentials, files=snapshot.files)
+    scope = RunScope(network=snapshot.network, credentials=snapshot.credentials, files=snapshot.files)
     cluster = assemble(snapshot.observations, snapshot.observed_at, scope)
     if snapshot.earlier is None:
         return cluster

@@ -266,13 +266,13 @@ def _command_to_add_key(report: Report, cluster: Cluster, request: Request) -> t
         return ()
     if any(map(_comes_before_access, report.findings)):
         return ()
-    from symphony_doctor.safety.blind_restart import lacking_files, restart_obstacle
+    from symphony_doctor.safety.blind_restart import lacking_files, refusal_of_key_restart
     from symphony_doctor.safety.gate import Gate
 
     gate = Gate(cluster, is_preview=True)
     read_nodes = [node for node in cluster.nodes if isinstance(node.account_files, Seen)]
     no_node_may_restart = all(
-        lacking_files(cluster, node) or restart_obstacle(gate, node, Operation.RESTART) for node in read_nodes
+        lacking_files(cluster, node) or refusal_of_key_restart(gate, node, Operation.RESTART) for node in read_nodes
     )
     if no_node_may_restart:
         return ()

@@ -19,7 +19,7 @@ from symphony_doctor.changes.repair_options import RepairOptions
 from symphony_doctor.console.hangup import discard_terminal_output
 from symphony_doctor.console.interrupts import SIGNAL_STATUS
 from symphony_doctor.console.progress import with_progress_display
-from symphony_doctor.console.wait_messages import tell_interrupted, tell_waiting
+from symphony_doctor.console.wait_messages import print_interrupted, print_waiting
 from symphony_doctor.errors import defer_warning
 from symphony_doctor.formats.nats.seeds import make_user, new_inbox
 from symphony_doctor.model.access import Means
@@ -67,11 +67,11 @@ async def probe_cluster(
         report = judge(request, checks, cluster, problems=load_problems)
         report = replace(report, is_interrupted=is_stopped)
         if is_stopped:
-            tell_interrupted()
+            print_interrupted()
             return report
         if report.is_healthy or time.monotonic() >= deadline:
             return report
-        tell_waiting(previous_report, report, checks, deadline - time.monotonic(), secrets)
+        print_waiting(previous_report, report, checks, deadline - time.monotonic(), secrets)
         previous_report = report
         if await pause_or_stop(_PAUSE_SECONDS):
             return replace(report, is_interrupted=True)
@@ -129,7 +129,7 @@ async def _probe_as_client(request: Request, cluster: Cluster, codes: frozenset[
         public_clients = [ProbeClient(address.endpoint.url, is_public=True, login=no_login) for address in addresses]
         return ProbeResults(clients=(*node_clients, *public_clients))
 
-    bucket = buckets.Bucket(bucket_name, _bucket_replicas(cluster)) if _BUCKET_CHECK in codes else None
+    bucket = buckets.TemporaryBucket(bucket_name, _bucket_replicas(cluster)) if _BUCKET_CHECK in codes else None
     async with contextlib.AsyncExitStack() as stack:
         logins = Logins(cluster, user, tls=access.tls, pods=access.pods, seconds=request.seconds, stack=stack)
         clients = await Prober(cluster, addresses, logins, bucket).run(request.control, request.seconds)

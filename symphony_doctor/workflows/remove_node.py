@@ -23,7 +23,7 @@ from symphony_doctor.changes.runner.node_steps import (
 from symphony_doctor.changes.runner.record import STARTING
 from symphony_doctor.changes.runner.runner import PlanFailed, Runner
 from symphony_doctor.changes.runner.step import ChangeStep
-from symphony_doctor.changes.session import Change, ChangeSession, Declined, Outdated
+from symphony_doctor.changes.session import ChangeSession, ClusterChanged, ConfirmedChange, Declined
 from symphony_doctor.changes.system_access import lacks_system_account
 from symphony_doctor.errors import NoEvidenceError, UsageError
 from symphony_doctor.jetstream.errors import FAILURES
@@ -32,12 +32,12 @@ from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.command import confirmation, doctor_command
 from symphony_doctor.model.stateful_sets import stateful_set_of
 from symphony_doctor.model.words import first_few, join_names, plural
-from symphony_doctor.reports.removal import Result, Status, balancer_advice, plan_text
-from symphony_doctor.safety.gate import Consent, Gate, Ground
+from symphony_doctor.reports.removal import RemovalResult, RemovalStatus, balancer_advice, plan_text
+from symphony_doctor.safety.gate import AcceptedRisks, Gate, RefusalKind
 from symphony_doctor.safety.removal import (
-    Removal,
+    RemovalPlan,
     dropped_routes,
-    early_obstacle,
+    early_removal_refusal,
     find_node,
     former_nodes,
     is_known,
@@ -55,7 +55,7 @@ from symphony_doctor.workflows.access_step import (
 from symphony_doctor.workflows.remove_node_state import RemovalState
 from symphony_doctor.workflows.remove_node_steps import removal_steps
 
-_CURABLE: Final = frozenset({Ground.MEMORY, Ground.SINGLE_COPY, Ground.REPLICAS, Ground.UNKNOWN})
+_CURABLE: Final = frozenset({RefusalKind.MEMORY, RefusalKind.SINGLE_COPY, RefusalKind.REPLICAS, RefusalKind.UNKNOWN})
 """Refusals of the gate that the plan or some waiting can remove."""
 
 
@@ -64,16 +64,16 @@ class NodeRemoval:
 
     _state: RemovalState
 
-    def __init__(self, name: str, session: ChangeSession, consent: Consent) -> None:
-        """Prepare the removal of the node ``name``. ``consent`` has the accepted costs of stops and restarts."""
+    def __init__(self, name: str, session: ChangeSession, accepted_risks: AcceptedRisks) -> None:
+        """Prepare the removal of the node ``name``. ``accepted_risks`` has the accepted costs of stops and restarts."""
         self._name = name
         self._session = session
-        self._accepted_risks = consent
+        self._accepted_risks = accepted_risks
         self._options = session.options
-        self._print = session.dialogue.tell
+        self._print = session.dialogue.notify
         self._checklist = Checklist(session.dialogue)
 
-    async def run(self) -> Result:
+    async def run(self) -> RemovalResult:
         """Plan the removal, show the plan, and apply it after a confirmation. Return the result.
 
         A refusal is a result too, and a dry run ends after the plan. Raises ``UsageError`` for an unknown node, and
@@ -88,9 +88,9 @@ class NodeRemoval:
         except UsageError:
             raise
         except FAILURES as error:
-            return Result(self._name, Status.REFUSED, problems=tuple(str(error).splitlines()))
+            return RemovalResult(self._name, RemovalStatus.REFUSED, problems=tuple(str(error).splitlines()))
         if removal.is_done and not state.is_continued:
-            return Result(self._name, Status.REMOVED, removal, advice=tuple(state.advice))
+            return RemovalResult(self._name, RemovalStatus.REMOVED, removal, advice=tuple(state.advice))
 
         self._propose_pauses(removal)
         steps = removal_steps(state, self._accepted_risks)
@@ -98,12 +98,12 @@ class NodeRemoval:
         self._print("\n".join((plan_text(removal, self._checklist.plan_lines(steps)), *key_notes)))
         problems = (*self._missing_permits(removal), *self._stop_refusals(removal))
         if problems:
-            return Result(self._name, Status.REFUSED, removal, problems)
+            return RemovalResult(self._name, RemovalStatus.REFUSED, removal, problems)
         if self._options.dry_run:
-            return Result(self._name, Status.PLANNED, removal, advice=tuple(state.advice))
+            return RemovalResult(self._name, RemovalStatus.PLANNED, removal, advice=tuple(state.advice))
         return await self._confirm_and_remove(removal, steps)
 
-    async def _confirm_and_remove(self, removal: Removal, steps: Sequence[ChangeStep]) -> Result:
+    async def _confirm_and_remove(self, removal: RemovalPlan, steps: Sequence[ChangeStep]) -> RemovalResult:
         """Ask for confirmation, take the locks, and execute the steps. Return the result of the command."""
         state = self._state
         try:
@@ -111,17 +111,17 @@ class NodeRemoval:
             async with self._session.change(question) as change:
                 problems = await self._remove(change, steps)
         except Declined:
-            return Result(self._name, Status.REFUSED, removal, problems=("The plan was not confirmed.",))
-        except (Outdated, RepairRefused) as error:
-            return Result(self._name, Status.REFUSED, removal, problems=tuple(str(error).splitlines()))
+            return RemovalResult(self._name, RemovalStatus.REFUSED, removal, problems=("The plan was not confirmed.",))
+        except (ClusterChanged, RepairRefused) as error:
+            return RemovalResult(self._name, RemovalStatus.REFUSED, removal, problems=tuple(str(error).splitlines()))
 
         if problems:
             advice = tuple(state.advice) if state.is_peer_removed else ()
-            return Result(self._name, Status.UNFINISHED, removal, problems=problems, advice=advice)
+            return RemovalResult(self._name, RemovalStatus.UNFINISHED, removal, problems=problems, advice=advice)
         compared = sum(len(record.streams) for record in state.stream_records)
-        return Result(self._name, Status.REMOVED, removal, advice=tuple(state.advice), compared=compared)
+        return RemovalResult(self._name, RemovalStatus.REMOVED, removal, advice=tuple(state.advice), compared=compared)
 
-    async def _remove(self, change: Change, steps: Sequence[ChangeStep]) -> tuple[str, ...]:
+    async def _remove(self, change: ConfirmedChange, steps: Sequence[ChangeStep]) -> tuple[str, ...]:
         """Run the steps. Return the errors, or the remaining manual steps; nothing if the removal is complete."""
         state = self._state
         missing_before = missing_accounts(self._session.report)
@@ -186,7 +186,7 @@ class NodeRemoval:
         name = self._name
         # the doctor may restart a node that it controls to get the access, which is in vain if the removal must fail
         if session.shells:
-            refusal = early_obstacle(self._cluster, name)
+            refusal = early_removal_refusal(self._cluster, name)
             if refusal:
                 raise NoEvidenceError(refusal.reason)
         lost = self._nodes_gone_for_good()
@@ -235,7 +235,7 @@ class NodeRemoval:
                     await runner.run(change, [restart])
             await self._session.observe()
 
-    def _pausing_streams(self, removal: Removal) -> list[str]:
+    def _pausing_streams(self, removal: RemovalPlan) -> list[str]:
         """Return the streams that keep 1 or 2 replicas, and so pause; none if the doctor restarts no node."""
         shells = self._session.shells
         if not any(name in shells for name in removal.restarts):
@@ -243,7 +243,7 @@ class NodeRemoval:
         # only a stream that keeps 1 or 2 replicas has a reason in `why_few`
         return [stream.name for stream in removal.streams if stream.why_few]
 
-    def _propose_pauses(self, removal: Removal) -> None:
+    def _propose_pauses(self, removal: RemovalPlan) -> None:
         """In a terminal, plan as with ``--allow-pause`` if streams would pause, and require a new confirmation."""
         if not self._session.dialogue.can_ask or self._accepted_risks.pauses:
             return
@@ -251,7 +251,7 @@ class NodeRemoval:
             self._accepted_risks = replace(self._accepted_risks, pauses=True)
             self._session.ask_again()
 
-    def _missing_permits(self, removal: Removal) -> Iterator[str]:
+    def _missing_permits(self, removal: RemovalPlan) -> Iterator[str]:
         """Yield the reasons why the plan lacks access or permits; nothing if it has all.
 
         One sentence names the accounts without credentials, and one the streams that would pause without
@@ -271,7 +271,7 @@ class NodeRemoval:
             yield from self._offer_with_permits(removal, access, inaccessible)
 
     def _offer_with_permits(
-        self, removal: Removal, access: RepairAccess, inaccessible_accounts: list[str]
+        self, removal: RemovalPlan, access: RepairAccess, inaccessible_accounts: list[str]
     ) -> Iterator[str]:
         """Yield the command with the options that a removal lacks, unless the removal would fail even with them.
 
@@ -282,10 +282,10 @@ class NodeRemoval:
         keys_suffice = all(can_log_in_with_keys(account) for account in inaccessible_accounts)
         if keys_suffice and not any(self._stop_refusals(removal)):
             plan_with_keys = plan_removal(cluster, self._name, can_log_in_with_keys, self._state.addresses)
-            offered_plan = plan_with_keys if isinstance(plan_with_keys, Removal) else removal
+            offered_plan = plan_with_keys if isinstance(plan_with_keys, RemovalPlan) else removal
             yield self._offer_for(offered_plan)
 
-    def _offer_for(self, removal: Removal) -> str:
+    def _offer_for(self, removal: RemovalPlan) -> str:
         """Return the text that offers the typed command with all options that a plan needs."""
         options = ssh_option(self._session)
         if accounts_needing_keys(self._session, _changed_accounts(removal)):
@@ -294,7 +294,7 @@ class NodeRemoval:
             options.append("--allow-pause")
         return offer(self._session, options)
 
-    def _stop_refusals(self, removal: Removal) -> Iterator[str]:
+    def _stop_refusals(self, removal: RemovalPlan) -> Iterator[str]:
         """Yield the gate's refusals of the planned stops and restarts, except those that the plan can remove."""
         gate = Gate(self._cluster, is_preview=True)
         node = find_node(self._cluster, self._name)
@@ -302,13 +302,13 @@ class NodeRemoval:
         if node is not None and removal.is_up:
             names_to_stop.insert(0, node.name)
         # with a node down, the quorum is judged after the removal of its peer
-        judged_later = _CURABLE if removal.is_up else {*_CURABLE, Ground.QUORUM}
+        judged_later = _CURABLE if removal.is_up else {*_CURABLE, RefusalKind.QUORUM}
         for name in names_to_stop:
-            for refusal in gate.objections((name,)):
+            for refusal in gate.gate_refusals((name,)):
                 if refusal.ground not in judged_later:
                     yield f"{name} cannot be stopped: {refusal.sentence}"
 
-    def _confirm_losses(self, removal: Removal) -> str:
+    def _confirm_losses(self, removal: RemovalPlan) -> str:
         """If the plan may lose data, require the node's name, typed or as an option. Raises ``RepairRefused``.
 
         Return the yes/no question that must still be asked; empty if the typed name has confirmed the plan.
@@ -329,7 +329,7 @@ class NodeRemoval:
         )
 
 
-def _changed_accounts(removal: Removal) -> list[str]:
+def _changed_accounts(removal: RemovalPlan) -> list[str]:
     """Return the accounts whose streams a plan changes, each once."""
     return list(dict.fromkeys(stream.account for stream in removal.streams if stream.changes))
 

@@ -12,7 +12,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from symphony_doctor.changes import journal as journals
-from symphony_doctor.changes.runner.record import Job, open_record
+from symphony_doctor.changes.runner.record import PlanJob, open_record
 from symphony_doctor.changes.session import ChangeSession
 from symphony_doctor.legacy.removals import continue_earlier_removal
 from symphony_doctor.model.action import Refusal, RepairRefused
@@ -21,9 +21,9 @@ from symphony_doctor.model.kubernetes import StatefulSet
 from symphony_doctor.model.stateful_sets import pod_name_of, stateful_set_of
 from symphony_doctor.operations.shell import NodeShell
 from symphony_doctor.polling import poll
-from symphony_doctor.safety.ledger import Record
+from symphony_doctor.safety.ledger import LedgerRecord
 from symphony_doctor.safety.only_copies import OnlyCopy
-from symphony_doctor.safety.removal import Removal, Unready, find_node, plan_removal
+from symphony_doctor.safety.removal import RemovalPlan, Unready, find_node, plan_removal
 from symphony_doctor.workflows.remove_node_streams import StreamWork
 
 SETTLE_SECONDS: Final = 120.0
@@ -46,7 +46,7 @@ class RemovalState:
 
     action = "node.remove"
 
-    removal: Removal
+    removal: RemovalPlan
     """the newest plan"""
 
     def __init__(self, name: str, session: ChangeSession) -> None:
@@ -54,7 +54,7 @@ class RemovalState:
         self.where = name
         self.title = f"Remove {name} from the cluster"
         self.session = session
-        self.record = open_record(session.journal, Job.of(system_account(session.cluster) or "", self.action, name))
+        self.record = open_record(session.journal, PlanJob.of(system_account(session.cluster) or "", self.action, name))
         continue_earlier_removal(self.record, self, is_dry_run=session.options.dry_run)
         last_entry = self.record.last_of(self)
         self.is_continued = last_entry is not None
@@ -63,7 +63,7 @@ class RemovalState:
         except msgspec.ValidationError:
             self.facts = RemovalFacts()
         self.addresses = set(self.facts.addresses)
-        self.stream_records: tuple[Record, ...] = ()
+        self.stream_records: tuple[LedgerRecord, ...] = ()
         """the state of each account's streams before the removal, for later comparisons"""
         self.advice: list[str] = []
         """the operator's tasks after the removal"""
@@ -82,19 +82,19 @@ class RemovalState:
         self.facts = replace(self.facts, **changes)
         self.record.write(self, journals.PLANNED, message, msgspec.to_builtins(self.facts))
 
-    def keep_records(self, records: tuple[Record, ...]) -> None:
+    def store_stream_records(self, records: tuple[LedgerRecord, ...]) -> None:
         """Store the ledger's records of the streams next to the journal."""
         self.stream_records = records
         self.note("streams recorded", records=str(self.session.journal.keep(msgspec.json.encode(records))))
 
-    def kept_records(self) -> tuple[Record, ...]:
+    def load_stream_records(self) -> tuple[LedgerRecord, ...]:
         """Return the records that an earlier call has stored; none if their file cannot be read."""
         try:
-            return msgspec.json.decode(Path(self.facts.records).read_bytes(), type=tuple[Record, ...])
+            return msgspec.json.decode(Path(self.facts.records).read_bytes(), type=tuple[LedgerRecord, ...])
         except (OSError, msgspec.DecodeError):
             return ()
 
-    async def plan(self, until: Callable[[Removal], bool] = lambda _: True) -> Removal:
+    async def plan(self, until: Callable[[RemovalPlan], bool] = lambda _: True) -> RemovalPlan:
         """Plan the remaining work from the last observation, keep the plan as ``removal``, and return it.
 
         Observe and plan again while the cluster is unready, as in an election, or while the plan does not satisfy
@@ -111,7 +111,7 @@ class RemovalState:
                 if not unready_reason:
                     # cut off the sentence that suggests a command
                     without_command, _, _ = plan.reason.partition(". `")
-                    session.dialogue.tell(f"Waiting up to {SETTLE_SECONDS:g} s: {without_command}")
+                    session.dialogue.notify(f"Waiting up to {SETTLE_SECONDS:g} s: {without_command}")
                 unready_reason = plan.reason
                 continue
             if isinstance(plan, Refusal):
@@ -124,7 +124,7 @@ class RemovalState:
             return self.removal
         raise RepairRefused(unready_reason)
 
-    async def replan(self, until: Callable[[Removal], bool] = lambda _: True) -> Removal:
+    async def replan(self, until: Callable[[RemovalPlan], bool] = lambda _: True) -> RemovalPlan:
         """Observe the cluster, and ``plan`` again."""
         await self.session.observe()
         return await self.plan(until)

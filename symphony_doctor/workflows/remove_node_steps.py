@@ -15,27 +15,27 @@ from symphony_doctor.changes.restarter import Restarter, in_order
 from symphony_doctor.changes.runner.checklist import Checklist
 from symphony_doctor.changes.runner.node_steps import RestartNode
 from symphony_doctor.changes.runner.runner import PlanFailed, Runner
-from symphony_doctor.changes.runner.step import ChangeStep, Setback, StepResult, Undoing
-from symphony_doctor.changes.session import Change
-from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.changes.runner.step import ChangeStep, ChecklistLine, RollbackLine, Setback
+from symphony_doctor.changes.session import ConfirmedChange
+from symphony_doctor.jetstream.client import JetStreamClient
 from symphony_doctor.jetstream.errors import FAILURES
-from symphony_doctor.model.action import Action, Refusal, RepairFailed, RepairRefused, Step
+from symphony_doctor.model.action import Action, ActionStep, Refusal, RepairFailed, RepairRefused
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Operation, confirmation, doctor_command, doctor_line
 from symphony_doctor.model.container_files import SAME_IN_CHART, object_with_config
 from symphony_doctor.model.keys import system_account
 from symphony_doctor.model.kubernetes import StatefulSet
 from symphony_doctor.model.offers import node_options
-from symphony_doctor.model.plan import Verdict
+from symphony_doctor.model.plan import StepVerdict
 from symphony_doctor.model.words import first_few, join_names, plural
 from symphony_doctor.operations.shell import NodeFailed
 from symphony_doctor.polling import poll
 from symphony_doctor.repairs.actions import config, meta
 from symphony_doctor.repairs.step_io import StepIO
 from symphony_doctor.reports.removal import completion_lines, preparation_lines, restore_advice
-from symphony_doctor.safety.gate import Consent, Gate, Ground
+from symphony_doctor.safety.gate import AcceptedRisks, Gate, RefusalKind
 from symphony_doctor.safety.only_copies import OnlyCopy, lost_with
-from symphony_doctor.safety.removal import Removal, deleted_consumers, find_node
+from symphony_doctor.safety.removal import RemovalPlan, deleted_consumers, find_node
 from symphony_doctor.safety.scaled_down import scale_line
 from symphony_doctor.workflows.remove_node_state import SETTLE_SECONDS, RemovalState
 
@@ -43,11 +43,11 @@ _MAX_PREPARE_ROUNDS: Final = 3
 """How often the streams are prepared: meanwhile, clients can create new ones on the node."""
 
 
-def removal_steps(state: RemovalState, consent: Consent) -> list[ChangeStep]:
+def removal_steps(state: RemovalState, accepted_risks: AcceptedRisks) -> list[ChangeStep]:
     """Return the steps for the newest plan: move the node's data, stop it, remove its peer, and remove its routes.
 
-    The list ends early where the operator must change a Kubernetes object; a further call does the rest. ``consent``
-    has the accepted risks of stops and restarts.
+    The list ends early where the operator must change a Kubernetes object; a further call does the rest.
+    ``accepted_risks`` has the accepted risks of stops and restarts.
     """
     removal = state.removal
     steps: list[ChangeStep] = [RecordStreams(state)]
@@ -55,17 +55,17 @@ def removal_steps(state: RemovalState, consent: Consent) -> list[ChangeStep]:
     if removal.is_up and not is_pod_ending:
         steps.append(MoveData(state))
     if removal.is_up or state.is_pod_wanted:
-        steps.append(StopLeavingNode(state, consent))
+        steps.append(StopLeavingNode(state, accepted_risks))
     if state.is_pod_wanted:
         return steps  # the chart owns spec.replicas, so the operator scales down, and a further call does the rest
-    return [*steps, RemovePeer(state), CompleteReplicas(state), *_route_steps(state, consent)]
+    return [*steps, RemovePeer(state), CompleteReplicas(state), *_route_steps(state, accepted_risks)]
 
 
-def _route_steps(state: RemovalState, consent: Consent) -> list[ChangeStep]:
+def _route_steps(state: RemovalState, accepted_risks: AcceptedRisks) -> list[ChangeStep]:
     """Return the steps that remove the routes to a removed node from the files, and restart the nodes that have them.
 
     If the routes are in a Kubernetes object, there are no restarts. The chart owns that object, so the operator must
-    change it first, and a further call does the rest. ``consent`` has the accepted risks of the restarts.
+    change it first, and a further call does the rest. ``accepted_risks`` has the accepted risks of the restarts.
     """
     removal = state.removal
     steps: list[ChangeStep] = []
@@ -74,12 +74,12 @@ def _route_steps(state: RemovalState, consent: Consent) -> list[ChangeStep]:
     if removal.routes and _object_with_routes(state.session.cluster):
         return steps
     if removal.restarts:
-        steps += [DropRoute(name, state, consent) for name in in_order(state.session.cluster, removal.restarts)]
+        steps += [DropRoute(name, state, accepted_risks) for name in in_order(state.session.cluster, removal.restarts)]
         steps.append(CompareReplicas(state))
     return steps
 
 
-async def remove_for_fix(change: Change, name: str) -> str:
+async def remove_for_fix(change: ConfirmedChange, name: str) -> str:
     """Remove the pods that a scaling down has dropped, as a confirmed step of `fix`. Return a sentence on the result.
 
     ``name`` is one of them. No loss of data is accepted. The next diagnosis reports the routes that are left.
@@ -135,7 +135,9 @@ class _RemovalStep(ChangeStep):
             )
             raise RepairFailed("\n".join((*differences, advice)))
 
-    async def _apply_action(self, change: Change, action: Action, step: Step, client: JetStream | None = None) -> str:
+    async def _apply_action(
+        self, change: ConfirmedChange, action: Action, step: ActionStep, client: JetStreamClient | None = None
+    ) -> str:
         """Apply one step of an action of `fix`, with its entries in the journal. Return the text of its outcome."""
         record = change.session.journal.step_of_action(f"{self._plan_id}-{next(self._numbers)}", step)
         outcome = await action.apply(step, StepIO(client, change, change.session.access, record))
@@ -151,7 +153,7 @@ class RecordStreams(_RemovalStep):
     def __init__(self, state: RemovalState) -> None:
         super().__init__(state, "Record the state of the streams")
 
-    async def apply(self, change: Change) -> None:
+    async def apply(self, change: ConfirmedChange) -> None:
         """Record the state of the streams, unless an earlier call has done so.
 
         Raises ``RepairRefused`` if the node has started since the plan, or if the removal can delete consumers
@@ -166,7 +168,7 @@ class RecordStreams(_RemovalStep):
         # an earlier call's proof that the others have all data is void if the node runs again
         is_emptied = state.facts.is_emptied and not removal.is_up
         state.note("begun", addresses=removal.addresses, is_emptied=is_emptied)
-        state.stream_records = state.kept_records()
+        state.stream_records = state.load_stream_records()
         if state.stream_records and not deleted_consumers(session.cluster, removal, state.stream_records):
             return  # the earlier records serve, and show no consumer at risk
         # old records lack newer consumers, so only fresh ones show whether these have a durable name
@@ -178,7 +180,7 @@ class RecordStreams(_RemovalStep):
                 f"Upgrade to nats-server 2.15 first, or accept the loss with {confirmation(self.where)}"
             )
         if not state.stream_records:
-            state.keep_records(present_records)
+            state.store_stream_records(present_records)
 
 
 class MoveData(_RemovalStep):
@@ -190,11 +192,11 @@ class MoveData(_RemovalStep):
         super().__init__(state, f"Give the other nodes all data that only {state.removal.node} has")
         self.details = tuple(preparation_lines(state.removal))
 
-    async def is_done(self, change: Change) -> bool:  # noqa: ARG002 - the plan is new
+    async def is_done(self, change: ConfirmedChange) -> bool:  # noqa: ARG002 - the plan is new
         """Tell whether no stream needs the node any more."""
         return not (self._state.removal.is_up and self._state.removal.unprepared)
 
-    async def apply(self, change: Change) -> None:
+    async def apply(self, change: ConfirmedChange) -> None:
         """Prepare the streams in a few rounds."""
         for _ in range(_MAX_PREPARE_ROUNDS):
             await self._state.streams.prepare()
@@ -208,11 +210,11 @@ class StopLeavingNode(_RemovalStep):
 
     action = "removal.stop"
 
-    def __init__(self, state: RemovalState, consent: Consent) -> None:
+    def __init__(self, state: RemovalState, accepted_risks: AcceptedRisks) -> None:
         """Choose the title: the operator scales a StatefulSet down, its pod is ending, or the node is stopped."""
         name = state.removal.node
         super().__init__(state, f"Stop {name}")
-        self._accepted_risks = consent
+        self._accepted_risks = accepted_risks
         if (stateful_set := state.stateful_set) and state.is_pod_wanted:
             self.title = f"Scale StatefulSet {stateful_set.name} down to {stateful_set.replicas - 1}"
             self.details = (
@@ -224,11 +226,11 @@ class StopLeavingNode(_RemovalStep):
         elif state.shell is None:
             self.details = ("By hand: the doctor cannot stop it from here.",)
 
-    async def is_done(self, change: Change) -> bool:  # noqa: ARG002 - the plan is new
+    async def is_done(self, change: ConfirmedChange) -> bool:  # noqa: ARG002 - the plan is new
         """Tell whether the node is down, and no StatefulSet starts it again."""
         return not (self._state.removal.is_up or self._state.is_pod_wanted)
 
-    async def apply(self, change: Change) -> Sequence[StepResult] | None:
+    async def apply(self, change: ConfirmedChange) -> Sequence[ChecklistLine] | None:
         """Stop the node, and wait until the others have noticed that. A pod is left to its StatefulSet.
 
         Raises ``RepairRefused`` if the node cannot be stopped from here, or may have the only copy of some data.
@@ -257,7 +259,7 @@ class StopLeavingNode(_RemovalStep):
             raise RepairFailed(f"{name} is still up. Specify the command that stops it with --service")
         return None
 
-    async def _end_pod(self, change: Change, stateful_set: StatefulSet) -> Sequence[StepResult] | None:
+    async def _end_pod(self, change: ConfirmedChange, stateful_set: StatefulSet) -> Sequence[ChecklistLine] | None:
         """Wait for the end of the node's pod if its StatefulSet is scaled down already, and return ``None``.
 
         Otherwise check that the pod may stop, leave the command that scales down to the operator, and return the
@@ -272,13 +274,13 @@ class StopLeavingNode(_RemovalStep):
             return None
         if state.removal.is_up:
             _require_no_loss(change.session.cluster, name)
-            if refusals := await change.session.objections((name,), Operation.STOP, self._accepted_risks):
+            if refusals := await change.session.gate_refusals((name,), Operation.STOP, self._accepted_risks):
                 raise RepairRefused(f"{name} cannot be stopped: {refusals[0].sentence}")
         command = scale_line(stateful_set, stateful_set.replicas - 1)
         state.manual_steps.append(f"Scale down now, and keep the claim of {name}. {SAME_IN_CHART}:\n{command}")
-        return self.result(Verdict.LEFT_OUT)
+        return self.result(StepVerdict.LEFT_OUT)
 
-    async def undo(self, change: Change, setback: Setback) -> Sequence[Undoing]:  # noqa: ARG002 - the start undoes it
+    async def undo(self, change: ConfirmedChange, setback: Setback) -> Sequence[RollbackLine]:  # noqa: ARG002 - the start undoes it
         """Drop the proof that the others have all data, because the runner starts the node again."""
         self._state.note(f"start {self.where} again", is_emptied=False)
         return ()
@@ -302,7 +304,7 @@ class RemovePeer(_RemovalStep):
         elif state.stateful_set is not None:
             self.title = f"Check that the StatefulSet does not start {removal.names} again"
 
-    async def apply(self, change: Change) -> None:
+    async def apply(self, change: ConfirmedChange) -> None:
         """Keep the stopped node from starting again, and remove its peer from the meta group.
 
         Raises ``RepairRefused`` before any change if its StatefulSet would start it again, or if the removal may lose
@@ -334,7 +336,7 @@ class RemovePeer(_RemovalStep):
         await state.exclude_directories(removed_directories)
         await state.replan(until=lambda plan: not plan.is_peer)
 
-    async def _remove_peers(self, change: Change, removal: Removal) -> None:
+    async def _remove_peers(self, change: ConfirmedChange, removal: RemovalPlan) -> None:
         """Remove the peers of a plan from the meta group, one after the other."""
         state = self._state
         system = system_account(change.session.cluster) or ""
@@ -348,23 +350,23 @@ class RemovePeer(_RemovalStep):
                 await self._remove_peer(change, step, client)
             group_size -= 1
 
-    async def _retire(self, change: Change) -> None:
+    async def _retire(self, change: ConfirmedChange) -> None:
         """Disable the node's service, or else advise the operator to keep it from starting again."""
         state = self._state
         name = state.removal.node
-        tell = change.session.dialogue.tell
+        notify = change.session.dialogue.notify
         try:
             outcome = await change.retire(state.shell) if state.shell is not None else ""
         except NodeFailed as error:
             outcome = ""
-            tell(str(error))
+            notify(str(error))
         if outcome:
-            tell(f"{name}: {outcome}")
+            notify(f"{name}: {outcome}")
         elif state.stateful_set is None:
             self.title = f"Remove {name} from the meta group"
             state.advice.insert(0, f"Make sure that nothing starts {name} again: it would delete its streams.")
 
-    async def _remove_peer(self, change: Change, step: Step, client: JetStream) -> None:
+    async def _remove_peer(self, change: ConfirmedChange, step: ActionStep, client: JetStreamClient) -> None:
         """Remove one peer, and retry until that works: the meta leader notices a stop only after some seconds."""
         async for attempt in poll(SETTLE_SECONDS):
             try:
@@ -378,7 +380,7 @@ class RemovePeer(_RemovalStep):
                 if not attempt.reserve_retry():
                     raise
             else:
-                change.session.dialogue.tell(outcome)
+                change.session.dialogue.notify(outcome)
                 return
 
 
@@ -391,7 +393,7 @@ class CompleteReplicas(_RemovalStep):
         super().__init__(state, "Wait until all streams have their replicas, and compare them")
         self.details = tuple(completion_lines(state.removal))
 
-    async def apply(self, change: Change) -> None:  # noqa: ARG002 - the state has the session
+    async def apply(self, change: ConfirmedChange) -> None:  # noqa: ARG002 - the state has the session
         """Complete the replicas, and compare them before a restart can give the lead to one that lacks messages."""
         await self._state.streams.complete(self._state.stream_records)
         await self._compare()
@@ -416,7 +418,7 @@ class RemoveRoutes(_RemovalStep):
         elif unreachable := [name for name in names if name not in state.session.shells]:
             self.details = (f"By hand on {join_names(unreachable)}.",)
 
-    async def apply(self, change: Change) -> Sequence[StepResult] | None:
+    async def apply(self, change: ConfirmedChange) -> Sequence[ChecklistLine] | None:
         """Remove the route from each nats.config that can be reached, and leave the other files to the operator.
 
         A nats.config in a Secret or a ConfigMap is always left to the operator. Return ``None`` if nothing is left.
@@ -425,7 +427,7 @@ class RemoveRoutes(_RemovalStep):
         removal = state.removal
         if self._config_object:
             state.manual_steps.append(f"{self.title}. This prints the command:\n{doctor_line('run')}")
-            return self.result(Verdict.LEFT_OUT)
+            return self.result(StepVerdict.LEFT_OUT)
         addresses = join_names(removal.addresses)
         manual_steps = [f"On {name}, remove {addresses} from cluster.routes in nats.config." for name in removal.unread]
         for name, address in removal.routes:
@@ -435,9 +437,9 @@ class RemoveRoutes(_RemovalStep):
                 manual_steps.append(f"On {name}, remove {address} from cluster.routes in nats.config by hand: {error}")
         state.manual_steps += manual_steps
         await state.replan()
-        return self.result(Verdict.LEFT_OUT, "some files are left to you") if manual_steps else None
+        return self.result(StepVerdict.LEFT_OUT, "some files are left to you") if manual_steps else None
 
-    async def _remove_route(self, change: Change, name: str, address: str) -> None:
+    async def _remove_route(self, change: ConfirmedChange, name: str, address: str) -> None:
         edit = {"file": "nats.config", "key": "cluster.routes", "operation": "remove", "value": address}
         steps = config.set_key.plan({**edit, "nodes": name}, change.session.cluster)
         if isinstance(steps, Refusal):
@@ -451,8 +453,8 @@ class RemoveRoutes(_RemovalStep):
 class DropRoute(RestartNode):
     """The restart of a node that still runs with a route to the removed one."""
 
-    def __init__(self, name: str, state: RemovalState, consent: Consent) -> None:
-        super().__init__(name, state.record, consent)
+    def __init__(self, name: str, state: RemovalState, accepted_risks: AcceptedRisks) -> None:
+        super().__init__(name, state.record, accepted_risks)
         self._state = state
         if name not in state.session.shells:
             self.details = ("By hand: the doctor cannot restart it from here.",)
@@ -461,20 +463,20 @@ class DropRoute(RestartNode):
         """Return false: an interrupted restart is finished before the plan is made."""
         return False
 
-    async def is_done(self, change: Change) -> bool:  # noqa: ARG002 - the plan is new
+    async def is_done(self, change: ConfirmedChange) -> bool:  # noqa: ARG002 - the plan is new
         """Tell whether the server runs without the route."""
         return self.where not in self._state.removal.restarts
 
-    async def apply(self, change: Change) -> Sequence[StepResult] | None:
+    async def apply(self, change: ConfirmedChange) -> Sequence[ChecklistLine] | None:
         """Restart the node, or leave that to the operator."""
         if manual_step := self._manual_step(change):
             self._state.manual_steps.append(manual_step)
-            return self.result(Verdict.LEFT_OUT)
+            return self.result(StepVerdict.LEFT_OUT)
         if not change.session.has_current_report:
             await change.session.diagnose()
         return await super().apply(change)
 
-    def _manual_step(self, change: Change) -> str:
+    def _manual_step(self, change: ConfirmedChange) -> str:
         """Return an instruction for the operator if the doctor must not restart the node; else an empty string.
 
         It must not if the restart would lose data in memory, if it cannot be made from here, or if the node's
@@ -482,8 +484,8 @@ class DropRoute(RestartNode):
         """
         name = self.where
         removal = self._state.removal
-        for refusal in Gate(change.session.cluster, is_preview=True).objections((name,)):
-            if refusal.ground is Ground.MEMORY:
+        for refusal in Gate(change.session.cluster, is_preview=True).gate_refusals((name,)):
+            if refusal.ground is RefusalKind.MEMORY:
                 advice = f"To accept that, use {doctor_command('restart')}"
                 return f"{name} was not restarted: {refusal.sentence}. {advice}."
         instruction = f"Restart {name} after the route is out of its nats.config, while the other nodes are healthy."
@@ -501,7 +503,7 @@ class CompareReplicas(_RemovalStep):
     def __init__(self, state: RemovalState) -> None:
         super().__init__(state, "Compare all replicas with their state before")
 
-    async def apply(self, change: Change) -> None:  # noqa: ARG002 - the state has the session
+    async def apply(self, change: ConfirmedChange) -> None:  # noqa: ARG002 - the state has the session
         """Compare the replicas. Raises ``RepairFailed``."""
         await self._compare()
 

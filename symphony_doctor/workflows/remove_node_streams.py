@@ -19,10 +19,10 @@ from symphony_doctor.model.action import Access, RepairFailed
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.raft import peer_id
-from symphony_doctor.model.scaling_mark import without_mark
+from symphony_doctor.model.scaling_mark import without_scaling_note
 from symphony_doctor.repairs.scaling_guard import ScalingGuard
-from symphony_doctor.safety.ledger import Record, StreamCopy
-from symphony_doctor.safety.removal import MIN_FAULT_TOLERANT, Removal, StreamPlan, Treatment
+from symphony_doctor.safety.ledger import LedgerRecord, StreamCopy
+from symphony_doctor.safety.removal import MIN_FAULT_TOLERANT, RemovalPlan, StreamPlan, Treatment
 
 T = TypeVar("T")
 
@@ -33,7 +33,7 @@ _USER_LIFETIME_SECONDS: Final = 24 * 3600.0
 _LISTING_SECONDS: Final = 30.0
 """Seconds in which a server must list all streams of an account."""
 
-_ACKNOWLEDGED_CLEANUP_SECONDS: Final = timing.INTEREST_SWEEP + ledger.SETTLE
+_ACKNOWLEDGED_CLEANUP_SECONDS: Final = timing.INTEREST_CLEANUP + ledger.SETTLE
 """Seconds for which a replica can keep acknowledged messages."""
 
 _ACCOUNTS_AT_ONCE: Final = 8
@@ -46,7 +46,7 @@ class StreamWork(Struct, frozen=True):
     streams raise ``RepairFailed`` after all other streams are done.
     """
 
-    removal: Removal
+    removal: RemovalPlan
     cluster: Cluster
     keys: TemporaryKeys
 
@@ -54,7 +54,7 @@ class StreamWork(Struct, frozen=True):
         """Return the means to log in at the remaining nodes."""
         return self.keys.clients(self.cluster, _USER_LIFETIME_SECONDS, self.removal.remaining)
 
-    async def record(self) -> tuple[Record, ...]:
+    async def record(self) -> tuple[LedgerRecord, ...]:
         """Record the state of streams for ``compare``, in the accounts that change or need no temporary key."""
         changed_accounts = {plan.account for plan in self.removal.streams if plan.changes}
         streams = [
@@ -63,7 +63,7 @@ class StreamWork(Struct, frozen=True):
             if plan.account in changed_accounts or self.keys.repair_access.has_key(plan.account, self.cluster)
         ]
 
-        async def record_account(account_ledger: Ledger, plans: Sequence[StreamPlan]) -> Record:
+        async def record_account(account_ledger: Ledger, plans: Sequence[StreamPlan]) -> LedgerRecord:
             blocked = {plan.name for plan in plans if plan.is_blocked}
             return await account_ledger.record(plans[0].account, (plan.name for plan in plans), blocked)
 
@@ -96,14 +96,14 @@ class StreamWork(Struct, frozen=True):
                     await evacuation.replicate_consumers(account_ledger.account, plan.name, plan.consumers, dead=peer)
                 if plan.treatment is Treatment.REPLACE:
                     # gives an interest stream limits retention, if its server needs that
-                    await evacuation.hold(account_ledger.account, plan.name, peer)
+                    await evacuation.protect_before_replacement(account_ledger.account, plan.name, peer)
 
         affected = (*self.removal.treated(Treatment.REPLACE), *self.removal.treated(Treatment.LOWER))
         # a stream without a leader takes no change; `compare` refills a new replica that has dropped messages
         at_risk = [plan for plan in affected if (plan.is_interest or plan.consumers) and not plan.is_blocked]
         await self._for_each_stream(at_risk, protect_stream)
 
-    async def complete(self, records: Iterable[Record]) -> None:
+    async def complete(self, records: Iterable[LedgerRecord]) -> None:
         """After the removal of the peer, wait for the new replicas, and give each stream its planned count.
 
         This covers the streams that the plan changes, and all others in the accounts of the ``records``: a stream that
@@ -127,7 +127,7 @@ class StreamWork(Struct, frozen=True):
         interest_first = sorted(plans, key=lambda plan: not plan.is_interest)
         await self._for_each_stream(interest_first, complete_stream)
 
-    async def compare(self, records: Iterable[Record]) -> list[str]:
+    async def compare(self, records: Iterable[LedgerRecord]) -> list[str]:
         """Compare the streams with their record on every server, and return the differences."""
         records_by_account = {record.account: record for record in records}
 
@@ -175,7 +175,7 @@ class StreamWork(Struct, frozen=True):
 
             async def work_on_account(account: str) -> T:
                 async with semaphore, clients.client(Access(account, ledger.subjects("*"))) as client:
-                    account_ledger = Ledger(client, servers, allows_deletion=True, tell=self.keys.tell)
+                    account_ledger = Ledger(client, servers, allows_deletion=True, notify=self.keys.notify)
                     return await work(account_ledger, plans_by_account[account])
 
             tasks = []
@@ -203,7 +203,7 @@ async def _run_all(tasks: Iterable[tuple[str, Awaitable[T]]]) -> list[T]:
     return results
 
 
-async def _differences(account_ledger: Ledger, record: Record, plans: Sequence[StreamPlan]) -> list[str]:
+async def _differences(account_ledger: Ledger, record: LedgerRecord, plans: Sequence[StreamPlan]) -> list[str]:
     """Compare the planned streams of one account with their ``record``, and return a sentence for each difference.
 
     The record is their state before the removal. Mirrors in memory that a restart empties are skipped.
@@ -216,7 +216,7 @@ async def _differences(account_ledger: Ledger, record: Record, plans: Sequence[S
         if replicas is None or _is_emptied_mirror(stream, replicas):
             continue  # the newest plan no longer has the stream, or a restart empties it
         expected = _expected_record(stream, replicas)
-        if without_mark(expected.config).get("retention") == "limits":
+        if without_scaling_note(expected.config).get("retention") == "limits":
             with_limits_retention.append(expected)
         else:
             with_other_retention.append(expected)

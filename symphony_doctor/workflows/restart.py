@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from enum import StrEnum
 from typing import Final
 
-from msgspec import Struct
+from msgspec import Struct, field
 from msgspec.structs import replace
 
 from symphony_doctor.changes import journal as journals
@@ -15,9 +15,9 @@ from symphony_doctor.changes.leaders import meta_leader
 from symphony_doctor.changes.restarter import DataDeleted, in_order, operation_for
 from symphony_doctor.changes.runner.checklist import Checklist
 from symphony_doctor.changes.runner.node_steps import RestartNode, await_new_accounts, key_steps, missing_accounts
-from symphony_doctor.changes.runner.record import Job, PlanRecord, open_record
+from symphony_doctor.changes.runner.record import PlanJob, PlanRecord, open_record
 from symphony_doctor.changes.runner.runner import PlanFailed, Runner
-from symphony_doctor.changes.session import Change, ChangeSession, Declined, GateRefused, Outdated
+from symphony_doctor.changes.session import ChangeSession, ClusterChanged, ConfirmedChange, Declined, GateRefused
 from symphony_doctor.changes.system_access import KeyPlan, lacks_system_account, plan_key
 from symphony_doctor.changes.unfinished_work import identity_of
 from symphony_doctor.errors import UsageError
@@ -35,11 +35,11 @@ from symphony_doctor.model.version_defaults import upgrade_risks
 from symphony_doctor.model.words import first_few, plural
 from symphony_doctor.operations.shell import NodeShell
 from symphony_doctor.reports._words import listing
-from symphony_doctor.safety.blind_restart import is_blind, is_cut_off, lacking_files
-from symphony_doctor.safety.gate import Consent, Gate, Ground, Objection
+from symphony_doctor.safety.blind_restart import is_cut_off, lacking_files, reports_no_streams
+from symphony_doctor.safety.gate import AcceptedRisks, Gate, GateRefusal, RefusalKind
 from symphony_doctor.safety.removal import MIN_FAULT_TOLERANT
 from symphony_doctor.workflows.access_step import (
-    diagnosis,
+    diagnosis_command_line,
     keys_lines,
     offer,
     ssh_option,
@@ -69,13 +69,13 @@ class RestartOptions(Struct, frozen=True):
     names: tuple[str, ...]
     command: str
     """the shell command of ``--run``, which runs while each node is stopped"""
-    consent: Consent
+    accepted_risks: AcceptedRisks
     within: float
     resumes: bool
     """continue an earlier call; false with ``--no-resume``"""
 
 
-class State(StrEnum):
+class NodeRestartState(StrEnum):
     """The state of a node in the result."""
 
     PLANNED = "planned"
@@ -88,17 +88,20 @@ class State(StrEnum):
 
 
 class NodeResult(Struct):
-    """A node in the output of ``--json``. ``commands`` control its service, ``objections`` are the gate's refusals."""
+    """A node in the output of ``--json``.
+
+    ``commands`` control its service, ``gate_refusals`` are the gate's refusals.
+    """
 
     name: str
-    state: State
+    state: NodeRestartState
     version_before: str | None
     version: str | None
     commands: tuple[str, ...] = ()
-    objections: tuple[str, ...] = ()
+    gate_refusals: tuple[str, ...] = field(default=(), name="objections")
 
 
-class Result(Struct):
+class RollingRestartResult(Struct):
     """The output of ``--json``. ``message`` is the last one that a person sees."""
 
     status: int
@@ -130,16 +133,16 @@ class RollingRestart:
         """Prepare the restarts. The gate waits for elections, but no longer than ``options.within``."""
         self._session = session.at(elections=min(options.within, _ELECTION_SECONDS))
         self._options = options
-        self._print = session.dialogue.tell
+        self._print = session.dialogue.notify
         self._nodes: dict[str, NodeResult] = {}
         """the state of each node for the result, by name"""
-        self._accepted_risks = options.consent
+        self._accepted_risks = options.accepted_risks
         """the accepted risks of a stop; in a terminal, the plan can propose more than the options allow"""
         self._key_plan: KeyPlan | None = None
         """the plan to add a signing key to the system account during a restart, if one is wanted"""
         self._checklist = Checklist(session.dialogue)
 
-    async def run(self) -> Result:
+    async def run(self) -> RollingRestartResult:
         """Plan the restarts, show the plan, and restart the nodes one at a time after a confirmation.
 
         Return the result, also for a refusal and a dry run. Raises ``UsageError`` and ``LockedError`` before
@@ -167,7 +170,7 @@ class RollingRestart:
         if session.options.dry_run:
             return self._result(0, "Dry run: nothing was changed.")
         accepted_risks = self._confirm_losses(refusals)
-        if self._in_state(State.REFUSED):
+        if self._in_state(NodeRestartState.REFUSED):
             return self._result(FAILED, "Nothing was changed.")
 
         try:
@@ -176,7 +179,7 @@ class RollingRestart:
                 if record_under_lock.last != schedule.record.last:
                     raise UsageError("another symphony-doctor has restarted nodes since the plan. Nothing was changed")
                 return await self._restart(change, accepted_risks, schedule)
-        except (Declined, Outdated) as error:
+        except (Declined, ClusterChanged) as error:
             return self._result(FAILED, f"{error}.")
 
     def _make_schedule(self, cluster: Cluster, shells: Mapping[str, NodeShell], names: Sequence[str]) -> _Schedule:
@@ -208,11 +211,11 @@ class RollingRestart:
         """Enter each node of the schedule in the result, with its state, its version and its planned commands."""
         for name in (*sorted(schedule.done), *schedule.pending, *schedule.unreachable):
             if name in schedule.done:
-                state = State.SKIPPED
+                state = NodeRestartState.SKIPPED
             elif name in schedule.pending:
-                state = State.PLANNED
+                state = NodeRestartState.PLANNED
             else:
-                state = State.UNREACHABLE
+                state = NodeRestartState.UNREACHABLE
             self._nodes[name] = NodeResult(name, state, version_before=_running_version(cluster, name), version=None)
         for name in schedule.pending:
             self._nodes[name].commands = _service_commands(
@@ -222,10 +225,10 @@ class RollingRestart:
     def _open_record(self, cluster: Cluster, names: Iterable[str]) -> PlanRecord:
         """Return the journal's record of this restart, with the progress of an earlier call that it resumes."""
         journal = self._session.journal
-        job = Job.of(identity_of(cluster), sorted(names), self._options.command)
+        job = PlanJob.of(identity_of(cluster), sorted(names), self._options.command)
         return open_record(journal, job, now=time.time()) if self._options.resumes else PlanRecord(journal, job)
 
-    def _restarts(self, names: Sequence[str], record: PlanRecord, accepted_risks: Consent) -> list[RestartNode]:
+    def _restarts(self, names: Sequence[str], record: PlanRecord, accepted_risks: AcceptedRisks) -> list[RestartNode]:
         """Return the steps that restart some nodes in this order."""
         options = self._options
         return [
@@ -248,7 +251,7 @@ class RollingRestart:
         lack no stream files.
         """
         cluster = self._session.cluster
-        given = self._options.consent
+        given = self._options.accepted_risks
         gate = Gate(cluster, is_preview=True)
         running = [node for node in cluster.nodes if node.name in names and node.is_up]
         relied_on = [node.name for node in running if gate.serves((node.name,))]
@@ -256,7 +259,7 @@ class RollingRestart:
         missing = []
         if not given.pauses and any(_causes_pause(gate, name) for name in relied_on):
             missing.append("--allow-pause")
-        has_unseen_streams = is_blind(cluster) and any(gate.stopping((name,)).unknown for name in relied_on)
+        has_unseen_streams = reports_no_streams(cluster) and any(gate.stopping((name,)).unknown for name in relied_on)
         if given.unknown or not has_unseen_streams:
             return missing
 
@@ -272,7 +275,9 @@ class RollingRestart:
         """Tell whether access to the system account is missing, and a node has an operator's seed to add a key."""
         cluster = self._session.cluster
         access = self._session.access
-        return lacks_system_account(cluster, access) and bool(access.holders(trusted_signers(cluster), cluster))
+        return lacks_system_account(cluster, access) and bool(
+            access.nodes_with_seeds(trusted_signers(cluster), cluster)
+        )
 
     def _plan_access(self, names: Sequence[str]) -> str:
         """Set the accepted risks of these restarts, and plan a signing key for the system account if one is wanted.
@@ -323,7 +328,7 @@ class RollingRestart:
         for name in _down_or_cut_off(cluster):
             state = "cut off" if node_of(cluster, name).is_up else "down"
             causes += f"{name} is {state}. "
-        return f"{causes}To find the cause, run:\n  {diagnosis(session)}"
+        return f"{causes}To find the cause, run:\n  {diagnosis_command_line(session)}"
 
     def _would_pass_gate(self, names: Sequence[str], added_options: Sequence[str]) -> bool:
         """Tell whether these restarts would count as safe with more options, if pauses and losses were accepted."""
@@ -339,9 +344,9 @@ class RollingRestart:
         if not judged:
             judged = list(names)
         gate = Gate(cluster, is_preview=True)
-        return not any(gate.without_consent((name,), Operation.RESTART, accepted_risks) for name in judged)
+        return not any(gate.unaccepted_refusals((name,), Operation.RESTART, accepted_risks) for name in judged)
 
-    async def _refusals_by_node(self, names: Sequence[str], begun: set[str]) -> dict[str, tuple[Objection, ...]]:
+    async def _refusals_by_node(self, names: Sequence[str], begun: set[str]) -> dict[str, tuple[GateRefusal, ...]]:
         """Return the gate's refusals of each node's restart, so that all are known before the first restart.
 
         ``names`` are in the order of the restarts. ``begun`` are the nodes that an earlier call has stopped; they
@@ -349,7 +354,7 @@ class RollingRestart:
         predicted for the later ones.
         """
         session = self._session
-        by_node: dict[str, tuple[Objection, ...]] = {}
+        by_node: dict[str, tuple[GateRefusal, ...]] = {}
         are_earlier_nodes_healthy = True
         for name in names:
             node = node_of(session.cluster, name)
@@ -360,22 +365,24 @@ class RollingRestart:
                 by_node[name] = ()
             elif are_earlier_nodes_healthy:
                 # this call only waits for elections and replicas; the next one lists accepted risks too
-                await session.objections((name,), operation, self._risks_for_plan(self._accepted_risks))
-                by_node[name] = Gate(session.cluster).objections((name,), operation)
+                await session.gate_refusals((name,), operation, self._risks_for_plan(self._accepted_risks))
+                by_node[name] = Gate(session.cluster).gate_refusals((name,), operation)
             else:
-                refusals = Gate(session.cluster).objections((name,), operation)
-                by_node[name] = tuple(refusal for refusal in refusals if refusal.ground is Ground.MEMORY)
+                refusals = Gate(session.cluster).gate_refusals((name,), operation)
+                by_node[name] = tuple(refusal for refusal in refusals if refusal.ground is RefusalKind.MEMORY)
             if not node.is_up or has_begun or is_cut_off(session.cluster, node):
                 are_earlier_nodes_healthy = False
         return by_node
 
-    def _unaccepted(self, accepted_risks: Consent, name: str, refusals: Iterable[Objection]) -> list[Objection]:
+    def _unaccepted(
+        self, accepted_risks: AcceptedRisks, name: str, refusals: Iterable[GateRefusal]
+    ) -> list[GateRefusal]:
         """Return the refusals of a node's restart that the accepted risks do not cover."""
         consequences = Gate(self._session.cluster).stopping((name,))
         accepted_risks = self._risks_for_plan(accepted_risks)
         return [refusal for refusal in refusals if not accepted_risks.covers(refusal, consequences)]
 
-    def _risks_for_plan(self, accepted_risks: Consent) -> Consent:
+    def _risks_for_plan(self, accepted_risks: AcceptedRisks) -> AcceptedRisks:
         """Return the accepted risks, extended to unseen streams if the system account will get a signing key.
 
         That key makes all streams visible from the second restart on.
@@ -383,20 +390,20 @@ class RollingRestart:
         return replace(accepted_risks, unknown=True) if self._key_plan else accepted_risks
 
     def _show_plan(
-        self, shells: Mapping[str, NodeShell], refusals: Mapping[str, Sequence[Objection]], schedule: _Schedule
+        self, shells: Mapping[str, NodeShell], refusals: Mapping[str, Sequence[GateRefusal]], schedule: _Schedule
     ) -> None:
         """Print each node with its commands and the gate's refusals, then the notes. Add the refusals to the result."""
-        shown: set[Objection] = set()
+        shown: set[GateRefusal] = set()
         first_steps, last_steps = key_steps(self._key_plan, self._session)
         lines = [f"Restart {plural(len(refusals), 'node')}, one at a time:", *self._checklist.plan_lines(first_steps)]
         for name, node_refusals in refusals.items():
             number = self._checklist.number((RestartNode.action, name))
             lines.append(f"{number:2}. {_node_heading(self._session.cluster, name, shells[name])}")
             lines.extend(f"    $ {one_line(command)}" for command in self._nodes[name].commands)
-            self._nodes[name].objections = tuple(refusal.sentence for refusal in node_refusals)
+            self._nodes[name].gate_refusals = tuple(refusal.sentence for refusal in node_refusals)
             for refusal in node_refusals:
                 # missing evidence is mentioned once, not for each node
-                if refusal.ground is Ground.UNKNOWN and refusal in shown:
+                if refusal.ground is RefusalKind.UNKNOWN and refusal in shown:
                     continue
                 shown.add(refusal)
                 lines.extend(_refusal_lines(refusal))
@@ -408,7 +415,7 @@ class RollingRestart:
     def _notes(self, schedule: _Schedule) -> Iterator[str]:
         """Yield the sentences below the plan: on earlier calls, unreachable nodes, signing keys and outages."""
         cluster = self._session.cluster
-        skipped = self._in_state(State.SKIPPED)
+        skipped = self._in_state(NodeRestartState.SKIPPED)
         if skipped:
             last_time = max(schedule.record.last[RestartNode.action, name].at for name in skipped)
             yield f"An earlier call has restarted {listing(skipped)} ({last_time}). Use --no-resume to repeat that."
@@ -416,7 +423,7 @@ class RollingRestart:
         if stopped:
             and_command = " and run the command" if self._options.command else ""
             yield f"An earlier call has stopped {listing(stopped)}{and_command}. Use --no-resume to repeat that."
-        unreachable = self._in_state(State.UNREACHABLE)
+        unreachable = self._in_state(NodeRestartState.UNREACHABLE)
         if unreachable:
             yield f"{listing(unreachable)} cannot be restarted from here. {how_to_reach()}."
 
@@ -429,15 +436,15 @@ class RollingRestart:
         replicated_accounts = (stream.account for stream in cluster.streams if stream.config.num_replicas > 1)
         yield from keys_lines(self._session, replicated_accounts)
 
-        are_pauses_proposed = self._accepted_risks.pauses and not self._options.consent.pauses
+        are_pauses_proposed = self._accepted_risks.pauses and not self._options.accepted_risks.pauses
         if are_pauses_proposed:
             yield "Streams and consumers with 1 or 2 replicas pause while their node is down."
         if cluster.size == 1:
             yield "Symphony is unavailable while its only node restarts."
-        elif is_blind(cluster) and self._key_plan is None:
+        elif reports_no_streams(cluster) and self._key_plan is None:
             yield "Without the system account, the meta leader is unknown, and only leaders report on replicas."
 
-    def _refuse_unsafe_nodes(self, refusals: Mapping[str, Sequence[Objection]], to_restart: Sequence[str]) -> str:
+    def _refuse_unsafe_nodes(self, refusals: Mapping[str, Sequence[GateRefusal]], to_restart: Sequence[str]) -> str:
         """Mark the nodes that must not restart as refused, and return lines that name them and give advice.
 
         ``refusals`` are by node name, and ``to_restart`` is in the order of the restarts. Return an empty string if
@@ -448,7 +455,7 @@ class RollingRestart:
         if missing_options and to_restart[0] in absent:
             # without these options, the later nodes would be refused only after the first one has returned
             for name in to_restart[1:]:
-                self._nodes[name].state = State.REFUSED
+                self._nodes[name].state = NodeRestartState.REFUSED
 
         risks_with_losses = replace(self._accepted_risks, losses=frozenset(refusals))
         advice = []
@@ -458,38 +465,38 @@ class RollingRestart:
             if has_unconfirmed_loss:
                 advice.append(f"The restart of {name} loses data. To confirm it, add {confirmation(name)}")
             if blocking:
-                self._nodes[name].state = State.REFUSED
+                self._nodes[name].state = NodeRestartState.REFUSED
             # while a node is down or cut off, the caller names that as the cause instead
             if not absent:
                 advice.extend(self._advice(name, blocking, risks_with_losses, missing_options))
 
-        refused = self._in_state(State.REFUSED)
+        refused = self._in_state(NodeRestartState.REFUSED)
         if not refused:
             return ""
         lines = [f"{listing(refused)} must not be restarted now.", *dict.fromkeys(advice)]
         return "\n".join(lines) + "\n"
 
     def _advice(
-        self, name: str, blocking: Sequence[Objection], accepted_risks: Consent, missing_options: Sequence[str]
+        self, name: str, blocking: Sequence[GateRefusal], accepted_risks: AcceptedRisks, missing_options: Sequence[str]
     ) -> Iterator[str]:
         """Yield advice on the refusals that block a node's restart, except those that ``--allow-pause`` removes.
 
         ``missing_options`` are those that the caller offers anyway. ``--allow-unknown`` is the last resort, and is
         mentioned only without them and without ``--system-key``.
         """
-        quorum_refusals = [refusal for refusal in blocking if refusal.ground is Ground.QUORUM]
+        quorum_refusals = [refusal for refusal in blocking if refusal.ground is RefusalKind.QUORUM]
         if quorum_refusals:
             # all else follows from a lost quorum
             blocking = quorum_refusals
         suggests_allow_unknown = not missing_options and not self._session.options.system_key
         with_pauses = replace(accepted_risks, pauses=True)
         for refusal in blocking:
-            if refusal.ground is Ground.UNKNOWN and suggests_allow_unknown:
+            if refusal.ground is RefusalKind.UNKNOWN and suggests_allow_unknown:
                 yield _OPTION_COSTS["--allow-unknown"]
             elif refusal.advice and self._unaccepted(with_pauses, name, (refusal,)):
                 yield f"{refusal.advice}."
 
-    def _confirm_losses(self, refusals: Mapping[str, Sequence[Objection]]) -> Consent:
+    def _confirm_losses(self, refusals: Mapping[str, Sequence[GateRefusal]]) -> AcceptedRisks:
         """Ask for the name of each node that loses data, and mark it as refused without that.
 
         Return the accepted risks with the losses of all these nodes, so the caller must stop if one is refused.
@@ -499,12 +506,14 @@ class RollingRestart:
             # only losses remain unaccepted here: any other refusal has ended the command already
             if self._unaccepted(accepted_risks, name, node_refusals):
                 if not self._session.dialogue.agrees_to_loss(f"Lose this data on {name}", name):
-                    self._nodes[name].state = State.REFUSED
+                    self._nodes[name].state = NodeRestartState.REFUSED
                     self._print(f"The restart of {name} loses data. To confirm it, use {confirmation(name)}")
                 accepted_risks = replace(accepted_risks, losses=accepted_risks.losses | {name})
         return accepted_risks
 
-    async def _restart(self, change: Change, accepted_risks: Consent, schedule: _Schedule) -> Result:
+    async def _restart(
+        self, change: ConfirmedChange, accepted_risks: AcceptedRisks, schedule: _Schedule
+    ) -> RollingRestartResult:
         """Restart the pending nodes, mark each as restarted or failed, and return the result of the command."""
         session = self._session
         record = schedule.record
@@ -517,13 +526,13 @@ class RollingRestart:
         try:
             await runner.run_plan(change, [*first_steps, *restarts, *last_steps], work)
         except PlanFailed as error:
-            error.raise_if_input_is_wrong(session.dialogue.tell)
+            error.raise_if_input_is_wrong(session.dialogue.notify)
             failure = error
         for restart in restarts:
             if failure is not None and failure.step is restart:
-                self._nodes[restart.where].state = State.FAILED
+                self._nodes[restart.where].state = NodeRestartState.FAILED
             elif record.phase_of(restart) == journals.DONE:
-                self._nodes[restart.where].state = State.RESTARTED
+                self._nodes[restart.where].state = NodeRestartState.RESTARTED
         if failure is not None:
             return self._result(FAILED, self._failure_message(failure))
         await await_new_accounts(session, missing_before, self._options.within)
@@ -531,9 +540,9 @@ class RollingRestart:
 
     def _failure_message(self, failure: PlanFailed) -> str:
         """Return the error, the nodes that were not restarted, and how to continue."""
-        waiting = self._in_state(State.PLANNED)
+        waiting = self._in_state(NodeRestartState.PLANNED)
         not_restarted = f"Not restarted: {listing(waiting)}. " if waiting else ""
-        remaining = [*self._in_state(State.FAILED), *waiting]
+        remaining = [*self._in_state(NodeRestartState.FAILED), *waiting]
         if isinstance(failure.cause, DataDeleted) or failure.way_back.problems or not remaining:
             # a repair comes before any further restart
             return f"{not_restarted}{failure}"
@@ -544,27 +553,27 @@ class RollingRestart:
             next_step = "Run the same command again to continue."
         return f"{failure}\n{not_restarted}{next_step}"
 
-    def _summary(self) -> Result:
+    def _summary(self) -> RollingRestartResult:
         """Return the result after the last restart. It is incomplete if some nodes were unreachable."""
         cluster = self._session.cluster
-        text = f"Restarted {listing(self._in_state(State.RESTARTED))}."
+        text = f"Restarted {listing(self._in_state(NodeRestartState.RESTARTED))}."
         versions = {_running_version(cluster, node.name) for node in cluster.nodes}
         known_versions = sorted(version for version in versions if version)
         if known_versions:
             text += f" The servers run {listing(known_versions)}."
-        unreachable = self._in_state(State.UNREACHABLE)
+        unreachable = self._in_state(NodeRestartState.UNREACHABLE)
         if unreachable:
             return self._result(INCOMPLETE, f"{text}\nNot restarted: {listing(unreachable)}.")
         return self._result(0, text)
 
-    def _in_state(self, state: State) -> list[str]:
+    def _in_state(self, state: NodeRestartState) -> list[str]:
         return [name for name, node in self._nodes.items() if node.state is state]
 
-    def _result(self, status: int, message: str) -> Result:
+    def _result(self, status: int, message: str) -> RollingRestartResult:
         """Return the result with an exit ``status``, and with the version that each node runs at the end."""
         for name, node in self._nodes.items():
             node.version = _running_version(self._session.cluster, name)
-        return Result(
+        return RollingRestartResult(
             status=status, dry_run=self._session.options.dry_run, message=message, nodes=list(self._nodes.values())
         )
 
@@ -625,10 +634,10 @@ def _node_heading(cluster: Cluster, name: str, shell: NodeShell) -> str:
     return one_line(heading)
 
 
-def _refusal_lines(refusal: Objection) -> list[str]:
+def _refusal_lines(refusal: GateRefusal) -> list[str]:
     """Return a refusal as indented lines of the plan. A loss of data names more of its streams and consumers."""
     reason = refusal.text
     if refusal.items:
-        limit = _MAX_LISTED_LOSSES if refusal.ground is Ground.MEMORY else _MAX_LISTED_ITEMS
+        limit = _MAX_LISTED_LOSSES if refusal.ground is RefusalKind.MEMORY else _MAX_LISTED_ITEMS
         reason += f": {first_few(refusal.items, limit)}"
     return wrapped(f"{one_line(reason)}.", "    ")

@@ -11,9 +11,15 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from symphony_doctor.console.progress import checking_notice, with_progress_display
-from symphony_doctor.engine.lasting import refutes, run_lasting, suspects, unconfirmed, with_passed
+from symphony_doctor.engine.lasting import (
+    findings_to_confirm,
+    refutes,
+    run_and_confirm,
+    unconfirmed_checks,
+    with_notes_on_gone_findings,
+)
 from symphony_doctor.engine.mute import has_mute
-from symphony_doctor.engine.run import Outcome
+from symphony_doctor.engine.run import CheckOutcome
 from symphony_doctor.model import timing
 from symphony_doctor.model.check import Check
 from symphony_doctor.model.cluster import Cluster, Kind, with_earlier
@@ -43,10 +49,10 @@ _CHANGING_FILE_KINDS: Final = frozenset({
 _FILE_OBSERVATIONS: Final = (NodeFiles, GivenLog, LoadBalancerFile, WalkedPaths, BackupDirectory)
 
 
-class Judged(Struct, frozen=True):
+class JudgedSample(Struct, frozen=True):
     """The outcomes of the checks on a sample. ``later`` is the second sample, if one was taken."""
 
-    outcomes: tuple[Outcome, ...]
+    outcomes: tuple[CheckOutcome, ...]
     cluster: Cluster
     later: Cluster | None = None
     is_interrupted: bool = False
@@ -61,7 +67,7 @@ class Sampler(Struct, frozen=True):
     hosts: NodeHosts | None
     stoppable: bool
 
-    async def judge(self, codes: Collection[str]) -> Judged:
+    async def judge(self, codes: Collection[str]) -> JudgedSample:
         """Run all checks, and confirm the findings of those with the ``codes`` on a second sample.
 
         Checks that compare two samples get a second one too. If it confirms the findings, the first sample is reported.
@@ -73,9 +79,9 @@ class Sampler(Struct, frozen=True):
         snapshot, is_interrupted = await until_stopped(self._gather, request, stoppable=self.stoppable)
         taken_at = now()
         cluster = cluster_of(snapshot)
-        first = Judged(self._run_checks(self.checks, cluster), cluster, is_interrupted=is_interrupted)
+        first = JudgedSample(self._run_checks(self.checks, cluster), cluster, is_interrupted=is_interrupted)
         suspected = self._findings_to_confirm(first, codes, sample_seconds=taken_at - began)
-        comparing_checks = unconfirmed(first.outcomes) if snapshot.earlier is None else ()
+        comparing_checks = unconfirmed_checks(first.outcomes) if snapshot.earlier is None else ()
         if is_interrupted or not request.is_live:
             return first
         if not suspected and not comparing_checks:
@@ -96,17 +102,17 @@ class Sampler(Struct, frozen=True):
         outcomes = _with_replaced(first.outcomes, self._run_checks(comparing_checks, both_samples))
         repeated_outcomes = self._run_checks(repeated_checks, second)
         if not refutes(repeated_outcomes, first.outcomes, suspected):
-            return Judged(outcomes, cluster, later=both_samples)
+            return JudgedSample(outcomes, cluster, later=both_samples)
 
         # the related findings, the gaps and the overview of the first sample are outdated too
         third = await self._judge_after_pause(taken_at)
         if third is None:
             return replace(first, is_interrupted=True)
-        outcomes_with_notes = with_passed(third.outcomes, outcomes, suspected, third.cluster)
+        outcomes_with_notes = with_notes_on_gone_findings(third.outcomes, outcomes, suspected, third.cluster)
         return replace(third, outcomes=tuple(outcomes_with_notes))
 
     def _findings_to_confirm(
-        self, first: Judged, codes: Collection[str], sample_seconds: float
+        self, first: JudgedSample, codes: Collection[str], sample_seconds: float
     ) -> list[ReportedFinding]:
         """Return the unmuted findings with these ``codes`` that may be transient; none if a node seems to hang.
 
@@ -120,10 +126,10 @@ class Sampler(Struct, frozen=True):
         # a hanging node would delay the second sample too, but a cluster that is merely slow needs that sample most
         if is_slow and not all(node.is_up for node in first.cluster.nodes):
             return []
-        selected = [finding for finding in suspects(first.outcomes) if finding.code in codes]
+        selected = [finding for finding in findings_to_confirm(first.outcomes) if finding.code in codes]
         return [finding for finding in selected if not has_mute(finding, request.judging.mutes)]
 
-    async def _judge_after_pause(self, last_sample_at: float) -> Judged | None:
+    async def _judge_after_pause(self, last_sample_at: float) -> JudgedSample | None:
         """Run all checks on the next sample, without confirming their findings. Return ``None`` after Ctrl-C."""
         is_interrupted = await self._pause(last_sample_at)
         if is_interrupted:
@@ -131,9 +137,9 @@ class Sampler(Struct, frozen=True):
         judged = await self.judge(codes=())
         return None if judged.is_interrupted else judged
 
-    def _run_checks(self, checks: Iterable[Check], cluster: Cluster) -> tuple[Outcome, ...]:
+    def _run_checks(self, checks: Iterable[Check], cluster: Cluster) -> tuple[CheckOutcome, ...]:
         with checking_notice(cluster):
-            return run_lasting(checks, cluster, parameters=self.request.judging.parameters)
+            return run_and_confirm(checks, cluster, parameters=self.request.judging.parameters)
 
     async def _gather(self, request: Request) -> Snapshot:
         return await gather(request, self.secrets, self.hosts)
@@ -144,7 +150,7 @@ class Sampler(Struct, frozen=True):
 
         async def wait(request: Request) -> None:
             async with with_progress_display(request, self.secrets.redact) as with_progress:
-                with with_progress.control.telling("servers", "taking the next sample", seconds):
+                with with_progress.control.reporting_activity("servers", "taking the next sample", seconds):
                     await with_progress.control.pause(seconds)
 
         _, is_interrupted = await until_stopped(wait, self.request, stoppable=self.stoppable)
@@ -182,13 +188,13 @@ def _needed_evidence(checks: Iterable[Check], cluster: Cluster) -> set[Kind]:
     return needs
 
 
-def _with_replaced(outcomes: Iterable[Outcome], newer: Iterable[Outcome]) -> tuple[Outcome, ...]:
+def _with_replaced(outcomes: Iterable[CheckOutcome], newer: Iterable[CheckOutcome]) -> tuple[CheckOutcome, ...]:
     """Replace each outcome for whose check there is a ``newer`` one."""
     newer_by_code = {outcome.check.code: outcome for outcome in newer}
     return tuple(newer_by_code.get(outcome.check.code, outcome) for outcome in outcomes)
 
 
-async def sampled_again(first: Cluster, observe: Callable[[], Awaitable[Cluster]]) -> Cluster:
+async def sample_again(first: Cluster, observe: Callable[[], Awaitable[Cluster]]) -> Cluster:
     """Return the cluster as it is a moment later, with ``first`` as its earlier sample."""
     await asyncio.sleep(timing.SAMPLE_PAUSE)
     return with_earlier(await observe(), first)

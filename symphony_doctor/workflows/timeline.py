@@ -14,7 +14,7 @@ from symphony_doctor.changes import journal as journals
 from symphony_doctor.errors import UsageError
 from symphony_doctor.formats.times import DAY, TimeForm, read_time
 from symphony_doctor.model.cluster import Cluster
-from symphony_doctor.model.timeline import Event, EventKind, Timeline
+from symphony_doctor.model.timeline import EventKind, Timeline, TimelineEvent
 from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.request import Request
 from symphony_doctor.timeline.episodes import timeline_of
@@ -61,7 +61,7 @@ def _period(since: str, until: str, now: float) -> tuple[float, float]:
     return begin, end
 
 
-def _repair_events(entries: Iterable[journals.JournalEntry], cluster: Cluster) -> Iterator[Event]:
+def _repair_events(entries: Iterable[journals.JournalEntry], cluster: Cluster) -> Iterator[TimelineEvent]:
     """Yield an event for the start of each step in the journal that changed this cluster."""
     seen_steps: set[str] = set()
     for entry in entries:
@@ -72,7 +72,7 @@ def _repair_events(entries: Iterable[journals.JournalEntry], cluster: Cluster) -
         seen_steps.add(entry.step)
         with suppress(ValueError):
             began_at = datetime.fromisoformat(entry.at).timestamp()
-            yield Event(began_at, EventKind.REPAIR, "", entry.title)
+            yield TimelineEvent(began_at, EventKind.REPAIR, "", entry.title)
 
 
 def _is_about_cluster(entry: journals.JournalEntry, cluster: Cluster) -> bool:

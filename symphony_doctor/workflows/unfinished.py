@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.changes import journal as journals
 from symphony_doctor.changes.journal import Journal, last_entry_by_step
-from symphony_doctor.changes.unfinished_work import Work, current_work, left_down
+from symphony_doctor.changes.unfinished_work import PlannedWork, current_work, left_down
 from symphony_doctor.errors import InputError
 from symphony_doctor.join.record import Phase, RecordFile
 from symphony_doctor.legacy.unmarked_copies import unmarked_copy_warning
@@ -18,7 +18,7 @@ from symphony_doctor.model.action import PROCEDURE
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import shell_line
 from symphony_doctor.model.lookup import items_of
-from symphony_doctor.model.report import Report, Status, UnfinishedCommand
+from symphony_doctor.model.report import CheckStatus, Report, UnfinishedCommand
 from symphony_doctor.model.words import join_names
 from symphony_doctor.repairs.actions.procedure import is_irreversible, is_repeatable
 from symphony_doctor.safety.recovery import still_runs
@@ -43,7 +43,7 @@ def with_unfinished(report: Report, cluster: Cluster, journal: Path) -> Report:
     return replace(report, unfinished=tuple(newest_by_job.values()))
 
 
-def _describe_restart(work: Work, cluster: Cluster) -> UnfinishedCommand | None:
+def _describe_restart(work: PlannedWork, cluster: Cluster) -> UnfinishedCommand | None:
     """Describe the nodes that an interrupted `restart` has left down or not reached; ``None`` without such nodes."""
     down = left_down(work, cluster)
     waiting = _not_restarted(work, cluster)
@@ -56,7 +56,7 @@ def _describe_restart(work: Work, cluster: Cluster) -> UnfinishedCommand | None:
     return _unfinished_command(work, "; ".join(states), work.arguments) if states else None
 
 
-def _describe_join(work: Work, journal: Path) -> UnfinishedCommand | None:
+def _describe_join(work: PlannedWork, journal: Path) -> UnfinishedCommand | None:
     """Describe how far an interrupted `join` has come; ``None`` if it was completed or undone since."""
     try:
         record = RecordFile(journal, work.job).load()
@@ -67,7 +67,7 @@ def _describe_join(work: Work, journal: Path) -> UnfinishedCommand | None:
     return _unfinished_command(work, f'its last step was "{record.phase}"', work.arguments)
 
 
-def _describe_fix(work: Work, report: Report, cluster: Cluster, journal: Path) -> UnfinishedCommand | None:
+def _describe_fix(work: PlannedWork, report: Report, cluster: Cluster, journal: Path) -> UnfinishedCommand | None:
     """Describe the most urgent work that an interrupted `fix` has left undone; ``None`` if nothing remains.
 
     In order of urgency: nodes that are still down, findings that remain, nodes that still need their restart, and
@@ -89,7 +89,7 @@ def _describe_fix(work: Work, report: Report, cluster: Cluster, journal: Path) -
         state = f"its changes are not in effect until a restart of {join_names(waiting)}"
         return _unfinished_command(work, state, _with_access_options(work, "restart", *waiting, *work.permits))
 
-    skipped = {result.code for result in report.results_of(Status.SKIPPED)}
+    skipped = {result.code for result in report.results_of(CheckStatus.SKIPPED)}
     unchecked = [code for code in _codes(work.findings) if code in skipped]
     if unchecked:
         state = f"this diagnosis cannot see whether it repaired {join_names(unchecked)}"
@@ -97,7 +97,7 @@ def _describe_fix(work: Work, report: Report, cluster: Cluster, journal: Path) -
     return None
 
 
-def _with_restore_points(work: Work, report: Report) -> Work:
+def _with_restore_points(work: PlannedWork, report: Report) -> PlannedWork:
     """Extend the work of a `fix` that starts nodes by the restore points (DL009) that it has left."""
     # the findings on single nodes are second copies, which no repair removes
     cluster_findings = (reported for reported in report.findings if reported.finding.subject.kind == "cluster")
@@ -109,7 +109,9 @@ def _with_restore_points(work: Work, report: Report) -> Work:
     return replace(work, findings=(*work.findings, *restore_point_ids), arguments=arguments)
 
 
-def _describe_stopped_nodes(work: Work, down: Sequence[str], cluster: Cluster, journal: Path) -> UnfinishedCommand:
+def _describe_stopped_nodes(
+    work: PlannedWork, down: Sequence[str], cluster: Cluster, journal: Path
+) -> UnfinishedCommand:
     """Describe the nodes that `fix` has left ``down``. Offer to start them, unless their files are incomplete."""
     step = _half_done_step(work, down, journal)
     if step:
@@ -130,12 +132,12 @@ def _still_down_text(names: Sequence[str]) -> str:
     return f"{join_names(names)} {verb} still down"
 
 
-def _not_restarted(work: Work, cluster: Cluster) -> list[str]:
+def _not_restarted(work: PlannedWork, cluster: Cluster) -> list[str]:
     """Return the nodes that the work must restart, and that still run the same server process."""
     return [name for name, old_id in sorted(work.servers.items()) if still_runs(cluster, name, old_id)]
 
 
-def _half_done_step(work: Work, down: Sequence[str], directory: Path) -> str:
+def _half_done_step(work: PlannedWork, down: Sequence[str], directory: Path) -> str:
     """Return the id of a step that was interrupted while it replaced files on stopped nodes; empty without one.
 
     These nodes must not start with half of the new files. ``directory`` is that of the journal.
@@ -159,7 +161,9 @@ def _half_done_step(work: Work, down: Sequence[str], directory: Path) -> str:
     return ""
 
 
-def _describe_half_done_step(work: Work, step_id: str, down: Sequence[str], cluster: Cluster) -> UnfinishedCommand:
+def _describe_half_done_step(
+    work: PlannedWork, step_id: str, down: Sequence[str], cluster: Cluster
+) -> UnfinishedCommand:
     """Describe a repair step that was interrupted while it replaced files on the nodes that are ``down``.
 
     Offer its undo only if the logs show that no node has run with the new files.
@@ -173,7 +177,7 @@ def _describe_half_done_step(work: Work, step_id: str, down: Sequence[str], clus
     return _unfinished_command(work, state, _with_access_options(work, "run"))
 
 
-def _with_access_options(work: Work, *arguments: str) -> tuple[str, ...]:
+def _with_access_options(work: PlannedWork, *arguments: str) -> tuple[str, ...]:
     """Return the ``arguments`` with the options by which an interrupted command reached the nodes.
 
     Return nothing if these options were not stored, because they may contain a secret.
@@ -181,7 +185,7 @@ def _with_access_options(work: Work, *arguments: str) -> tuple[str, ...]:
     return () if work.options is None else (*arguments, *work.options)
 
 
-def _arguments_with_start(work: Work) -> tuple[str, ...]:
+def _arguments_with_start(work: PlannedWork) -> tuple[str, ...]:
     """Return the arguments of a repair, extended to start the nodes that it has left down; none if none were stored."""
     if not work.arguments:
         return ()
@@ -208,7 +212,7 @@ def _with_debug_pods(arguments: tuple[str, ...], cluster: Cluster) -> tuple[str,
     return arguments
 
 
-def _unfinished_command(work: Work, state: str, arguments: Sequence[str]) -> UnfinishedCommand:
+def _unfinished_command(work: PlannedWork, state: str, arguments: Sequence[str]) -> UnfinishedCommand:
     """Return the report's entry on some work: its ``state``, and the command to run next if there are ``arguments``."""
     began = datetime.fromtimestamp(work.at, UTC).strftime("%H:%M UTC")
     command = shell_line("symphony-doctor", *arguments) if arguments else ""

@@ -26,16 +26,16 @@ from symphony_doctor.sources.files.file_system import LogFiles
 from symphony_doctor.sources.nats.credentials import Credentials
 from symphony_doctor.sources.node_hosts import node_hosts
 from symphony_doctor.sources.request import Request
-from symphony_doctor.steps.render import Renderer
-from symphony_doctor.why.answer import Answer, answer_to
+from symphony_doctor.steps.render import RemedyRenderer
+from symphony_doctor.why.answer import WhyAnswer, answer_to
 from symphony_doctor.why.complaint import Complaint
 from symphony_doctor.why.context import RequestContext
-from symphony_doctor.why.inquiry import Inquiry
+from symphony_doctor.why.inquiry import RequestInquiry
 from symphony_doctor.why.listening import listen_to, with_refusal
 from symphony_doctor.why.log_search import search
 from symphony_doctor.why.log_warnings import read_warnings
 from symphony_doctor.why.patch_release import old_patch_release
-from symphony_doctor.why.report import Result
+from symphony_doctor.why.report import WhyResult
 from symphony_doctor.why.responses import LiveEvidence, answered
 from symphony_doctor.workflows.diagnose import diagnose_with_snapshot, surroundings_of, with_feasible_commands
 from symphony_doctor.workflows.gather import observe, until_stopped
@@ -53,7 +53,7 @@ async def find_cause(
     user: Credentials | None,
     listen: float | None,
     problems: Iterable[str],
-) -> Result:
+) -> WhyResult:
     """Diagnose the cluster, ask the servers about a client's failed request, and return the answer.
 
     ``given`` is the complaint as it was typed: an error text and names. ``user`` is the client's login from ``--as``.
@@ -127,14 +127,14 @@ def _diagnosis_request(
 
 
 async def _inquire(
-    request: Request, cluster: Cluster, live: LiveEvidence, work: Callable[[Inquiry], Awaitable[None]]
+    request: Request, cluster: Cluster, live: LiveEvidence, work: Callable[[RequestInquiry], Awaitable[None]]
 ) -> bool:
-    """Run ``work`` with an ``Inquiry``, which queries the servers and stores their responses in ``live``.
+    """Run ``work`` with an ``RequestInquiry``, which queries the servers and stores their responses in ``live``.
 
     Close its connections afterwards. Return whether Ctrl-C ended the work early.
     """
     async with AsyncExitStack() as stack:
-        inquiry = Inquiry(request, cluster, live, stack)
+        inquiry = RequestInquiry(request, cluster, live, stack)
 
         async def run(stoppable_request: Request) -> None:
             """Do the work without a progress text, and abandon it at an interrupt."""
@@ -168,7 +168,7 @@ def _with_resolved_names(complaint: Complaint, user: Credentials | None, cluster
     return replace(complaint, account=account).resolved(cluster)
 
 
-async def _result(context: RequestContext, request: Request, given: Complaint, user: Credentials | None) -> Result:
+async def _result(context: RequestContext, request: Request, given: Complaint, user: Credentials | None) -> WhyResult:
     """Find the causes of a complaint, and return the result with a report of only these and their root causes.
 
     ``given`` is the complaint as it was typed, and ``user`` the login from ``--as``. Offered commands repeat both.
@@ -190,7 +190,7 @@ async def _result(context: RequestContext, request: Request, given: Complaint, u
     related = [_without_fix(reported) for reported in related]
     is_meaning_shown = any(cause.finding.title == context.error.cause for cause in causes)
     meaning = "" if is_meaning_shown or answer.contradicts_error else context.error.meaning
-    return Result(
+    return WhyResult(
         complaint=replace(context.complaint, account=context.account_name()),
         answer=answer,
         report=replace(report, findings=(*roots, *related)),
@@ -215,7 +215,7 @@ def _roots_and_related(
     return roots, related
 
 
-def _roots_for_display(roots: list[ReportedFinding], answer: Answer) -> list[ReportedFinding]:
+def _roots_for_display(roots: list[ReportedFinding], answer: WhyAnswer) -> list[ReportedFinding]:
     """Return the root causes as the answer shows them. The first one also names the setting that explains it.
 
     Only the first one keeps its offer of `fix`, and only if a link of the request has failed and the repair deletes no
@@ -265,7 +265,7 @@ def _with_separate_restarts(report: Report, cluster: Cluster, request: Request) 
     """Give each remedy its own restart. In `run` several findings share one, but `why` shows only the first."""
     if not any(_shares_restart(reported) for reported in report.findings):
         return report
-    renderer = Renderer(cluster, surroundings_of(request, cluster))
+    renderer = RemedyRenderer(cluster, surroundings_of(request, cluster))
     findings = []
     for reported in report.findings:
         remedies: list[Remedy] = []

@@ -35,7 +35,7 @@ from symphony_doctor.sources.nats.credentials import Credentials
 from symphony_doctor.sources.node.stream_configs import StreamConfigReader
 from symphony_doctor.sources.node.tokens import TokenReader
 from symphony_doctor.sources.observation import ServerAnswers
-from symphony_doctor.sources.reading import Reading
+from symphony_doctor.sources.reading import QueryContext
 from symphony_doctor.sources.remote.script import AnswerError, HostFacts, Query, add_answers
 
 from . import samples
@@ -111,13 +111,13 @@ def _closed_connections() -> bytes:
 def asked(endpoint: str, data: bytes) -> ServerAnswers:
     """Ask a server all of itself, which answers one question with these bytes."""
     way = _connection({**recorded(), endpoint: data})
-    reading = Reading(TokenReader(), StreamConfigReader(secrets().fingerprint), secrets().fingerprint)
+    reading = QueryContext(TokenReader(), StreamConfigReader(secrets().fingerprint), secrets().fingerprint)
     return asyncio.run(server_questions.ask(way, SERVER, reading, Deadline.after(5), lambda _: None))
 
 
 def _held(data: bytes) -> None:
     """Read who holds which accounts, and the accounts themselves."""
-    reading = Reading(TokenReader(), StreamConfigReader(secrets().fingerprint), secrets().fingerprint)
+    reading = QueryContext(TokenReader(), StreamConfigReader(secrets().fingerprint), secrets().fingerprint)
     heard = {SERVER: sound()}
 
     async def ask() -> None:

@@ -18,7 +18,7 @@ from symphony_doctor.errors import InputError, UsageError
 from symphony_doctor.formats import backup_manifest, pprof, symphony_config
 from symphony_doctor.formats.logs.digest import LogDigest
 from symphony_doctor.formats.logs.journald import journald_lines
-from symphony_doctor.formats.logs.lines import Clock
+from symphony_doctor.formats.logs.lines import LogClock
 from symphony_doctor.formats.nats import block_index, jwt, raft_state, stream_archive
 from symphony_doctor.formats.nats.message_block import MessageBlock, plain_checksums
 from symphony_doctor.formats.nats.raft_state import RaftStateError
@@ -78,7 +78,7 @@ def _log(data: bytes) -> None:
     known = secrets()
     for mixed in (True, False):
         digest = LogDigest("nats.log", lambda text: secret_values.mask(text, known.fingerprint), mixed=mixed)
-        digest.begin("nats.log", 0, Clock(UTC, 1.8e9))
+        digest.begin("nats.log", 0, LogClock(UTC, 1.8e9))
         digest.feed(data[: len(data) // 2])
         digest.feed(data[len(data) // 2 :])
         digest.result(truncated=False)

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.bundles.manifest import SNAPSHOT, BundleError, check_time, read_json
 from symphony_doctor.engine.diagnose import diagnose
-from symphony_doctor.model.report import Report, Status
+from symphony_doctor.model.report import CheckStatus, Report
 from symphony_doctor.reports import FORMATS
 from symphony_doctor.sources.observation import ServerAnswers, Snapshot
 from symphony_doctor.testing import installed_checks
@@ -31,7 +31,7 @@ _EVIDENCE: Final = {
 def judged(seen: Snapshot) -> Report:
     """Judge a snapshot and write it in every format; no check may crash, and no format may fail."""
     report = diagnose(installed_checks(), cluster_of(seen))
-    crashed = [f"{each.code}: {each.reason}" for each in report.results if each.status is Status.CRASHED]
+    crashed = [f"{each.code}: {each.reason}" for each in report.results if each.status is CheckStatus.CRASHED]
     assert crashed == [], crashed
     for name, render in FORMATS.items():
         text = render(report, verbosity=1, color=name == "terminal")

@@ -8,8 +8,8 @@ from pathlib import Path
 from typing import Final
 
 from symphony_doctor.formats.nats import jwt_make, nkey
-from symphony_doctor.formats.nats.nkey import Kind
-from symphony_doctor.lab.identity import AccountKeys, Identity
+from symphony_doctor.formats.nats.nkey import NkeyKind
+from symphony_doctor.lab.identity import AccountKeys, LabIdentity
 from symphony_doctor.lab.layout import symphony_config
 
 FIXTURES: Final = Path(__file__).parents[2] / "fixtures"
@@ -20,18 +20,18 @@ FOUND: Final = Path(__file__).parent / "found"
 _ISSUED: Final = 1_790_000_000
 
 
-def _seed(kind: Kind, number: int) -> str:
+def _seed(kind: NkeyKind, number: int) -> str:
     return nkey.encode_seed(kind, bytes([number]) * 32)
 
 
 @cache
-def identity() -> Identity:
+def identity() -> LabIdentity:
     """Return an identity that is made of fixed seeds."""
-    operator = _seed(Kind.OPERATOR, 1)
-    signing = _seed(Kind.OPERATOR, 2)
+    operator = _seed(NkeyKind.OPERATOR, 1)
+    signing = _seed(NkeyKind.OPERATOR, 2)
     accounts = {}
     for name, number, limits in (("SYS", 3, None), ("symphony", 4, jwt_make.UNLIMITED_JETSTREAM)):
-        seed = _seed(Kind.ACCOUNT, number)
+        seed = _seed(NkeyKind.ACCOUNT, number)
         claims = jwt_make.account_claims(nkey.public_of_seed(seed), name, jetstream=limits)
         accounts[name] = AccountKeys(name, seed, jwt_make.encode(claims, operator, issued_at=_ISSUED))
     claims = jwt_make.operator_claims(
@@ -42,14 +42,14 @@ def identity() -> Identity:
         operator_service_urls=["nats://localhost:4222"],
     )
     token = jwt_make.encode(claims, operator, issued_at=_ISSUED)
-    symphony_signing = _seed(Kind.ACCOUNT, 5)
-    return Identity(operator, signing, token, accounts["SYS"], accounts["symphony"], symphony_signing, "5a17" * 8)
+    symphony_signing = _seed(NkeyKind.ACCOUNT, 5)
+    return LabIdentity(operator, signing, token, accounts["SYS"], accounts["symphony"], symphony_signing, "5a17" * 8)
 
 
 @cache
 def credentials() -> str:
     """Return the credentials file of a user of the system account."""
-    seed = _seed(Kind.USER, 6)
+    seed = _seed(NkeyKind.USER, 6)
     claims = jwt_make.user_claims(nkey.public_of_seed(seed), "doctor", publish=["$SYS.REQ.>"], expires_at=_ISSUED * 2)
     return jwt_make.credentials_file(jwt_make.encode(claims, identity().system.seed, issued_at=_ISSUED), seed)
 

@@ -11,8 +11,8 @@ from typing import Any, Final
 
 import trustme
 
-from symphony_doctor.formats.nats.nkey import Kind, create_seed, public_of_seed
-from symphony_doctor.lab.identity import Identity, create_identity
+from symphony_doctor.formats.nats.nkey import NkeyKind, create_seed, public_of_seed
+from symphony_doctor.lab.identity import LabIdentity, create_identity
 
 PORT: Final = -1
 """The server takes a free port."""
@@ -23,7 +23,7 @@ Settings = dict[str, Any]
 class Material:
     """What every file may name: an identity, public keys, and files beside it."""
 
-    identity: Identity
+    identity: LabIdentity
     account: str
     user: str
     files: Mapping[str, bytes]
@@ -38,8 +38,8 @@ def material() -> Material:
     identity = create_identity()
     return Material(
         identity,
-        public_of_seed(create_seed(Kind.ACCOUNT)),
-        public_of_seed(create_seed(Kind.USER)),
+        public_of_seed(create_seed(NkeyKind.ACCOUNT)),
+        public_of_seed(create_seed(NkeyKind.USER)),
         {
             "cert.pem": certificate.cert_chain_pems[0].bytes(),
             "key.pem": certificate.private_key_pem.bytes(),

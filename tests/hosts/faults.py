@@ -13,7 +13,7 @@ from pathlib import Path
 import nats.errors
 
 from symphony_doctor.lab import leadership, sample_data
-from symphony_doctor.lab.attempts import tell_attempt
+from symphony_doctor.lab.attempts import log_failed_attempt
 from symphony_doctor.lab.errors import LabError
 from symphony_doctor.lab.faults.common import MadeFault
 from symphony_doctor.lab.faults.routes import wait_until_cut
@@ -85,7 +85,7 @@ def broken(
             except (LabError, nats.errors.Error) as error:
                 if attempt == _ATTEMPTS:
                     raise
-                tell_attempt(attempt, error)
+                log_failed_attempt(attempt, error)
                 continue
             for node in lab.nodes:
                 lab.give_to_service(node.name)

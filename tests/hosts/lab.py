@@ -22,8 +22,8 @@ from msgspec.structs import replace
 from symphony_doctor.lab import control, layout, processes, sample_data
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.lab.layout import NodeAddress
-from symphony_doctor.lab.processes import Process
-from symphony_doctor.lab.state import NodeState
+from symphony_doctor.lab.processes import LabProcess
+from symphony_doctor.lab.state import LabNodeState
 from tests.support import sshd
 from tests.support.namespaces import JUMP_HOST, OPERATOR, Hosts, hosts
 from tests.support.program import Done
@@ -43,7 +43,7 @@ ExecStart=/usr/local/bin/symphony -c {configuration}/nats.config
 Environment=GOMAXPROCS=1
 """
 MONITORING = "http: 8222\n"
-NO_PROCESS = Process(2**22, 0, ())
+NO_PROCESS = LabProcess(2**22, 0, ())
 """No process has this number."""
 
 NGINX = """\
@@ -109,7 +109,7 @@ class HostLab(Lab):
     def unit_of(self, name: str) -> str:  # noqa: ARG002 - they differ where nodes share a host
         return self.unit
 
-    def start_server(self, node: NodeState) -> Process:
+    def start_server(self, node: LabNodeState) -> LabProcess:
         name = node.address.name
         machine = self.machines.get(name) or self._boot(name)
         self.give_to_service(name)
@@ -123,7 +123,7 @@ class HostLab(Lab):
     def log_of(self, name: str) -> str:
         return self[name].sh(f"journalctl --unit {self.unit_of(name)} --output cat").out
 
-    def process_of(self, name: str) -> Process:
+    def process_of(self, name: str) -> LabProcess:
         """Return the server of a node, or a process that is not alive."""
         for pid in children(self[name].init):
             with contextlib.suppress(OSError):

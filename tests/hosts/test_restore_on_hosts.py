@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from symphony_doctor.backup.restore.plan import RECREATED
-from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.jetstream.client import JetStreamClient
 from symphony_doctor.lab import buckets, control
 from symphony_doctor.model.policy import SYSTEM_BUCKETS
 from tests.support.documented import user_commands
@@ -83,7 +83,7 @@ def test_a_backup_and_its_passphrase_bring_the_cluster_back(tmp_path: Path, docu
 async def _role(lab: HostLab, account: str, *, deletes: bool = False) -> bytes:
     """Return the value of a role as an account reads it: from the bucket, or from its mirror."""
     async with lab.client(account) as connection:
-        client = JetStream(connection, 20)
+        client = JetStreamClient(connection, 20)
         subject = min((await connection.jetstream().stream_info(_ROLES, ">")).state.subjects)
         if deletes:
             await client.deliver(subject, dict, b"", b"NATS/1.0\r\nKV-Operation: DEL\r\n\r\n")

@@ -94,11 +94,11 @@ def assert_as_without_ssh(operator: Operator, done: Done) -> None:
     assert (done.status, screens[0][1:]) == (without.status, screens[1][1:])
 
 
-@pytest.mark.parametrize("obstacle", OBSTACLES)
-def test_a_host_that_cannot_be_read_changes_nothing(lab: HostLab, obstacle: str) -> None:
+@pytest.mark.parametrize("refusal", OBSTACLES)
+def test_a_host_that_cannot_be_read_changes_nothing(lab: HostLab, refusal: str) -> None:
     operator = user_with_sudo(lab)
     for node in PEERS:
-        lab[node].sh(OBSTACLES[obstacle])
+        lab[node].sh(OBSTACLES[refusal])
     with counting_logins(lab, "node2") as logins:
         assert_as_without_ssh(operator, at_terminal(operator))
         assert logins() == 1

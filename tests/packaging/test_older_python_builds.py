@@ -20,7 +20,7 @@ def _older_build(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_a_process_is_killed_but_not_another_with_its_number(tmp_path: Path) -> None:
     process = processes.start(("sleep", "600"), directory=tmp_path, output=tmp_path / "output", detached=False)
 
-    assert not processes.Process(process.pid, process.started - 1, process.command).send(signal.SIGKILL)
+    assert not processes.LabProcess(process.pid, process.started - 1, process.command).send(signal.SIGKILL)
     assert process.alive
     processes.kill([process])
     assert not process.alive

@@ -16,7 +16,7 @@ from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.finding import Finding, Remedy, Severity
 from symphony_doctor.model.lookup import items_of
 from symphony_doctor.model.raft import peer_id
-from symphony_doctor.model.report import ReportedFinding, Status
+from symphony_doctor.model.report import CheckStatus, ReportedFinding
 from symphony_doctor.sources.observation import Snapshot
 from symphony_doctor.workflows.check_selection import load_checks
 from symphony_doctor.workflows.gather import cluster_of
@@ -37,7 +37,7 @@ class Diagnosis:
     def of(cls, snapshot: Snapshot) -> Diagnosis:
         cluster = cluster_of(snapshot)
         report = diagnose(_checks(), cluster)
-        assert not [(each.code, each.reason) for each in report.results if each.status is Status.CRASHED]
+        assert not [(each.code, each.reason) for each in report.results if each.status is CheckStatus.CRASHED]
         marks = {node.name: [*_marks(node, cluster)] for node in cluster.nodes}
         down = frozenset(node.name for node in cluster.nodes if node.is_down)
         gaps = gaps_of(cluster, Kind.NATS_CONFIG, Kind.SYMPHONY_CONFIG, Kind.ACCOUNT_FILES, Kind.STORE, Kind.LOG)

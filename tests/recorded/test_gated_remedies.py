@@ -6,7 +6,7 @@ import pytest
 
 from symphony_doctor.api import Operation
 from symphony_doctor.engine.diagnose import diagnose
-from symphony_doctor.safety.gate import Gate, Ground
+from symphony_doctor.safety.gate import Gate, RefusalKind
 from symphony_doctor.sources.bundle import read_bundle
 from symphony_doctor.testing import installed_checks
 from symphony_doctor.workflows.gather import cluster_of
@@ -36,8 +36,8 @@ def test_every_stop_has_passed_the_gate(recorded) -> None:
                 restarted = [first.node for first in operations[:1] if first.operation is Operation.RESTART]
                 # of two servers with one name, one adds nothing to the quorum
                 for node in () if found.code in {"RT004", "CF018"} else (*restarted, *remedy.restarts_by_hand):
-                    grounds = {objection.ground for objection in gate.objections((node,))}
-                    assert Ground.QUORUM not in grounds, (name, found.code, remedy.title)
+                    grounds = {gate_refusal.ground for gate_refusal in gate.gate_refusals((node,))}
+                    assert RefusalKind.QUORUM not in grounds, (name, found.code, remedy.title)
 
 
 def test_giving_up_most_replicas_of_a_stream_names_that_stream() -> None:

@@ -8,7 +8,7 @@ from symphony_doctor.changes.repair_options import RepairOptions
 from symphony_doctor.changes.system_access import lacks_system_account, plan_key
 from symphony_doctor.model.action import Refusal
 from symphony_doctor.model.command import Operation
-from symphony_doctor.safety.blind_restart import restart_obstacle
+from symphony_doctor.safety.blind_restart import refusal_of_key_restart
 from symphony_doctor.safety.gate import Gate
 from symphony_doctor.testing import changed
 from tests.recorded.operators import Operator
@@ -61,13 +61,13 @@ def test_the_only_node_with_the_files_of_a_stream_does_not_restart_for_the_key()
     cluster = Operator("../healthy/hosts", "symphony-seed-ssh").cluster
     stream = next(stream for stream in cluster.streams if len(stream.directories) == 3)
 
-    def obstacle(*holders):
+    def refusal(*holders):
         streams = (replace(stream, directories=frozenset(holders)) if it is stream else it for it in cluster.streams)
         lossy = replace(cluster, streams=tuple(streams))
-        return restart_obstacle(Gate(lossy, is_preview=True), lossy.node("node1"), Operation.RESTART)
+        return refusal_of_key_restart(Gate(lossy, is_preview=True), lossy.node("node1"), Operation.RESTART)
 
-    assert f"no other node has the files of {stream.name}" in obstacle("node1")
-    assert obstacle("node1", "node2") == ""
+    assert f"no other node has the files of {stream.name}" in refusal("node1")
+    assert refusal("node1", "node2") == ""
 
 
 def test_the_owner_of_a_name_does_not_stop_while_its_twin_runs():

@@ -59,7 +59,7 @@ def test_a_healthy_cluster_is_the_time_for_credentials():
 
 
 def test_credentials_is_not_offered_if_it_would_refuse(monkeypatch):
-    monkeypatch.setattr(blind_restart, "restart_obstacle", lambda *_: "it has data in memory")
+    monkeypatch.setattr(blind_restart, "refusal_of_key_restart", lambda *_: "it has data in memory")
     assert lines_of(healthy("symphony-seed-ssh"), "--ssh")[-1].startswith("To see more, the doctor needs")
 
 

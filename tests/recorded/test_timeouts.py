@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.changes.unfinished_work import Work, identity_of, may_concern
+from symphony_doctor.changes.unfinished_work import PlannedWork, identity_of, may_concern
 from symphony_doctor.engine.diagnose import diagnose
 from symphony_doctor.model.evidence import Missing, Reason
 from symphony_doctor.reports.text.screen import to_screen
@@ -39,7 +39,7 @@ def test_a_timeout_comes_first(kind, missing):
 
 def test_a_timeout_does_not_hide_an_interrupted_repair():
     cluster = Operator("../healthy/hosts", "system-account-ssh").cluster
-    work = Work(command="fix", identity=identity_of(cluster), at=0.0)
+    work = PlannedWork(command="fix", identity=identity_of(cluster), at=0.0)
     unread = replace(cluster.nodes[0], nats_config=LATE, system_account=LATE)
     assert may_concern(work, replace(cluster, name="", nodes=(unread,)))
     assert not may_concern(replace(work, identity="other"), replace(cluster, nodes=(unread, *cluster.nodes[1:])))

@@ -17,7 +17,7 @@ from symphony_doctor.lab.faults import common
 
 
 def new_user():
-    return nkey.public_of_seed(nkey.create_seed(nkey.Kind.USER))
+    return nkey.public_of_seed(nkey.create_seed(nkey.NkeyKind.USER))
 
 
 def held_claims(lab, account, nodes=None):

@@ -14,9 +14,9 @@ from symphony_doctor.formats.backup_manifest import CHECKSUM, MANIFEST, SavedStr
 from symphony_doctor.formats.nats import jwt_make
 from symphony_doctor.formats.nats.jwt import Jwt, decode
 from symphony_doctor.formats.nats.jwt_change import claims_of, issued_at
-from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.jetstream.client import JetStreamClient
 from symphony_doctor.jetstream.resolvers import read_copies
-from symphony_doctor.jetstream.snapshots import Head, upload
+from symphony_doctor.jetstream.snapshots import SnapshotHeader, upload
 from symphony_doctor.lab import buckets, control
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.sources.backups import Backup, open_backup
@@ -58,13 +58,13 @@ async def restore_archive(client: Client, backup: Backup, stream: SavedStream, *
     head = json.loads(backup.read(stream.meta))
     config = {**head["config"], "num_replicas": 1, **changes}
     with backup.open(stream.archive) as file:
-        await upload(JetStream(client), Head(config, head["state"]), file)
+        await upload(JetStreamClient(client), SnapshotHeader(config, head["state"]), file)
 
 
 async def signing_keys(lab: Lab) -> dict[str, list[Any]]:
     """Return the signing keys of each user account, as the resolvers have them."""
     async with lab.system_client() as system:
-        copies = [await read_copies(JetStream(system), each.key) for each in lab.keys.users]
+        copies = [await read_copies(JetStreamClient(system), each.key) for each in lab.keys.users]
     return {
         each.account: sorted({json.dumps(claims_of(jwt)["nats"].get("signing_keys") or []) for jwt in each.jwts()})
         for each in copies
@@ -79,7 +79,7 @@ async def backup(lab: Lab, verb: str, directory: Path, *more: str) -> Done:
 async def held_jwt(lab: Lab, user: int = 0) -> Jwt:
     """Return the JWT of a user's account, on which all resolvers must agree."""
     async with lab.system_client() as system:
-        (jwt,) = (await read_copies(JetStream(system), lab.keys.users[user].key)).jwts()
+        (jwt,) = (await read_copies(JetStreamClient(system), lab.keys.users[user].key)).jwts()
     return jwt
 
 

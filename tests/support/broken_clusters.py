@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any, TypeAlias
 
 from symphony_doctor.api import Check, Cluster, Operation
-from symphony_doctor.engine.run import Outcome, run
+from symphony_doctor.engine.run import CheckOutcome, run
 from symphony_doctor.testing import judging
 
 RECORD = "BROKEN_CLUSTERS"
@@ -53,7 +53,7 @@ def stops_in_words(remedy) -> bool:
     return _STOPPING.search(_OF_OTHERS.sub("", _FORBIDDING.sub("", tasks))) is not None
 
 
-def shape_of(outcome: Outcome) -> Shape:
+def shape_of(outcome: CheckOutcome) -> Shape:
     """Return which commands a check gave, without names from the cluster."""
     steps = [each for found in outcome.findings for remedy in found.remedies for each in remedy.commands]
     words = ((type(each).__name__, *getattr(each, "arguments", getattr(each, "words", ()))[:2]) for each in steps)
@@ -64,7 +64,7 @@ def shape_of(outcome: Outcome) -> Shape:
     return outcome.check.code, frozenset((*commands, *described))
 
 
-def _recording(checks: Iterable[Check], cluster: Cluster, **options: Any) -> tuple[Outcome, ...]:
+def _recording(checks: Iterable[Check], cluster: Cluster, **options: Any) -> tuple[CheckOutcome, ...]:
     outcomes = run(checks, cluster, **options)
     for outcome in outcomes:
         shape = shape_of(outcome)

@@ -12,7 +12,7 @@ from pathlib import Path
 from urllib.parse import unquote_to_bytes
 
 from symphony_doctor.formats.nats import jwt_make, nkey
-from symphony_doctor.formats.nats.nkey import Kind, create_seed
+from symphony_doctor.formats.nats.nkey import NkeyKind, create_seed
 
 _RUN = re.compile(rb"[A-Za-z0-9+/_-]{16,}={0,2}")
 _PIECE = 20
@@ -29,7 +29,7 @@ class Canaries:
         self.planted[f"{kind} in {where}"] = secret
         return secret
 
-    def seed(self, where: str, kind: Kind = Kind.OPERATOR) -> str:
+    def seed(self, where: str, kind: NkeyKind = NkeyKind.OPERATOR) -> str:
         """A seed with its checksum."""
         return self._plant(where, f"{kind.name.lower()} seed", create_seed(kind))
 
@@ -69,8 +69,8 @@ class Canaries:
 
     def user_jwt(self, where: str) -> str:
         """A user's JWT, which with its seed is a login; planted is what only it has: claims and signature."""
-        account = create_seed(Kind.ACCOUNT)
-        user = create_seed(Kind.USER)
+        account = create_seed(NkeyKind.ACCOUNT)
+        user = create_seed(NkeyKind.USER)
         claims = jwt_make.user_claims(nkey.public_of_seed(user), "canary")
         text = jwt_make.encode(claims, account, issued_at=1_790_000_000)
         self._plant(where, "user JWT", text.split(".")[2])

@@ -36,7 +36,7 @@ async def drop_message(lab: Lab, node: str, stream: str, sequence: int) -> None:
     await lab.stop_node(node)
     (directory,) = (lab.node(node).directory / layout.STORAGE).glob(f"jetstream/*/streams/{stream}/msgs")
     block = max(directory.glob("*.blk"), key=lambda path: int(path.stem))
-    head = message_block.RECORD_HEAD.pack(message_block.EMPTY, message_block.TOMBSTONE | sequence, 0, 0)
+    head = message_block.RECORD_HEAD.pack(message_block.EMPTY_RECORD_BYTES, message_block.TOMBSTONE | sequence, 0, 0)
     checksum = highway_hash.checksum(message_block.checksum_key(stream, int(block.stem)), head[4:20])
     block.write_bytes(block.read_bytes() + head + checksum)
     (directory / "index.db").unlink(missing_ok=True)

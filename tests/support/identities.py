@@ -10,24 +10,24 @@ from tempfile import TemporaryDirectory
 
 from msgspec.structs import replace
 
-from symphony_doctor.formats.nats.nkey import Kind, create_seed
+from symphony_doctor.formats.nats.nkey import NkeyKind, create_seed
 from symphony_doctor.lab import layout
 from symphony_doctor.lab.cluster import Lab
-from symphony_doctor.lab.identity import Identity, create_identity, sign_operator, sign_system
+from symphony_doctor.lab.identity import LabIdentity, create_identity, sign_operator, sign_system
 from symphony_doctor.lab.layout import NodeAddress
 from tests.measure.following.entries import NatsConfig
 
 _IDENTITY_KEYS = ("operator", "system_account", "resolver_preload")
 
 
-def with_new_system_account(identity: Identity) -> Identity:
+def with_new_system_account(identity: LabIdentity) -> LabIdentity:
     """Return the same operator and accounts with another system account."""
-    changed = replace(identity, system=replace(identity.system, seed=create_seed(Kind.ACCOUNT)))
+    changed = replace(identity, system=replace(identity.system, seed=create_seed(NkeyKind.ACCOUNT)))
     changed = replace(changed, system=replace(changed.system, jwt=sign_system(changed)))
     return replace(changed, operator_jwt=sign_operator(changed))
 
 
-def with_identity(directory: Path, address: NodeAddress, identity: Identity) -> dict[Path, str]:
+def with_identity(directory: Path, address: NodeAddress, identity: LabIdentity) -> dict[Path, str]:
     """Return both files of a node directory with an identity. nats.config keeps its other settings."""
     model = NatsConfig(layout.nats_config(address, (address,), identity))
     text = (directory / layout.NATS_CONFIG).read_text()
@@ -40,7 +40,7 @@ def with_identity(directory: Path, address: NodeAddress, identity: Identity) -> 
     return {directory / layout.NATS_CONFIG: text, directory / layout.SYMPHONY_CONFIG: json.dumps(settings, indent=2)}
 
 
-def deploy(lab: Lab, nodes: Iterable[str], identity: Identity | None = None) -> dict[Path, str]:
+def deploy(lab: Lab, nodes: Iterable[str], identity: LabIdentity | None = None) -> dict[Path, str]:
     """Write an identity, by default a new one, into both files of some nodes. Return the former files."""
     identity = identity or create_identity()
     texts = {}

@@ -6,7 +6,7 @@ from symphony_doctor.formats.nats import jwt_make, nkey
 from symphony_doctor.formats.nats.jwt import decode
 from symphony_doctor.formats.nats.jwt_change import claims_of
 from symphony_doctor.formats.nats.seeds import MadeUser
-from symphony_doctor.jetstream.login import Endpoint, connect
+from symphony_doctor.jetstream.login import LoginEndpoint, connect
 from symphony_doctor.lab import control
 from symphony_doctor.lab.ports import HOST
 from symphony_doctor.sources.nats.credentials import Credentials
@@ -22,8 +22,8 @@ async def limit_account(lab, **limits):
 
 def log_in(lab, payload=-1, **options):
     account = lab.keys.users[0]
-    seed = nkey.create_seed(nkey.Kind.USER)
+    seed = nkey.create_seed(nkey.NkeyKind.USER)
     claims = jwt_make.user_claims(nkey.public_of_seed(seed), "user", **options)
     claims["nats"]["payload"] = payload
     user = MadeUser(account.key, jwt_make.encode(claims, account.seed, issued_at=int(time.time())), seed)
-    return connect([Endpoint(f"{HOST}:{lab.nodes[0].client_port}")], Credentials(made=user), 30)
+    return connect([LoginEndpoint(f"{HOST}:{lab.nodes[0].client_port}")], Credentials(made=user), 30)

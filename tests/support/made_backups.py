@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.backup.stream_copy import write_file
 from symphony_doctor.formats import backup_manifest as manifests
-from symphony_doctor.formats.backup_manifest import Manifest, SavedAccount, SavedStream
+from symphony_doctor.formats.backup_manifest import BackupManifest, SavedAccount, SavedStream
 from symphony_doctor.sources.backups import Backup
 
 CREATED = "2019-01-01T00:00:00Z"
@@ -38,7 +38,7 @@ def write_backup(directory: Path, time: str, *streams: SavedStream, **fields: An
         return replace(stream, saved_at=at, meta=meta, archive=write_file(folder, f"{path}/archive", b"x"))
 
     fields.setdefault("accounts", (SavedAccount("A", "alice"), SavedAccount("B", "bob")))
-    manifest = Manifest(started_at=at, finished_at=at, streams=tuple(map(with_files, streams)), **fields)
+    manifest = BackupManifest(started_at=at, finished_at=at, streams=tuple(map(with_files, streams)), **fields)
     (folder / manifests.MANIFEST).write_bytes(content := manifests.write_manifest(manifest))
     (folder / manifests.CHECKSUM).write_bytes(manifests.checksum_of(content))
     return Backup(folder, manifest)

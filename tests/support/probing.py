@@ -14,7 +14,7 @@ from pathlib import Path
 
 from symphony_doctor.formats.nats import jwt_make
 from symphony_doctor.formats.nats.jwt import JetStreamLimits
-from symphony_doctor.formats.nats.nkey import Kind, create_seed, public_of_seed
+from symphony_doctor.formats.nats.nkey import NkeyKind, create_seed, public_of_seed
 from symphony_doctor.lab import buckets, control, layout
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.lab.identity import AccountKeys
@@ -62,7 +62,7 @@ async def add_tenant(
 ) -> Path:
     """Create an account, and return the credentials of an API key of it."""
     now = int(time.time())
-    seed = create_seed(Kind.ACCOUNT)
+    seed = create_seed(NkeyKind.ACCOUNT)
     claims = jwt_make.account_claims(public_of_seed(seed), name, jetstream=limits)
     claims["nats"]["limits"]["conn"] = connections
     jwt = jwt_make.encode(claims, lab.keys.identity.operator_signing_seed, issued_at=now)
@@ -74,7 +74,7 @@ async def add_tenant(
 
 def add_key(lab: Lab, account: AccountKeys, name: str, *, deny: Iterable[str] = ()) -> Path:
     """Return the credentials of a new API key, which may not publish to ``deny``."""
-    user = create_seed(Kind.USER)
+    user = create_seed(NkeyKind.USER)
     claims = jwt_make.user_claims(public_of_seed(user), name, publish=API_KEY, subscribe=API_KEY, deny_publish=deny)
     text = jwt_make.credentials_file(jwt_make.encode(claims, account.seed, issued_at=int(time.time())), user)
     path = lab.system_credentials.with_name(f"{name}.creds")

@@ -60,6 +60,6 @@ def without(cluster, name):
     return changed(cluster, name, running=Seen(replace(cluster.nodes[0].running.get(), up=False), ""))
 
 
-def obstacle(gate, name, operation):
+def refusal(gate, name, operation):
     """Return the first objection of a gate; empty if it has none."""
-    return next((each.sentence for each in gate.objections((name,), operation)), "")
+    return next((each.sentence for each in gate.gate_refusals((name,), operation)), "")

@@ -8,7 +8,7 @@ import time
 from nats.aio.client import Client
 
 from symphony_doctor.formats.nats import jwt_make
-from symphony_doctor.formats.nats.nkey import Kind, create_seed, public_of_seed
+from symphony_doctor.formats.nats.nkey import NkeyKind, create_seed, public_of_seed
 from symphony_doctor.lab import buckets, control
 from tests.support.clients import ignore
 from tests.support.diagnosing import Doctor
@@ -26,7 +26,7 @@ class Tenant:
         self.lab = lab
         self.stack = stack
         self.name = f"tenant{next(_NUMBERS)}"
-        self.seed = create_seed(Kind.ACCOUNT)
+        self.seed = create_seed(NkeyKind.ACCOUNT)
         self.key = public_of_seed(self.seed)
         self.issued_at = int(time.time()) - 1000
         self.creds = self.user("owner")
@@ -45,7 +45,7 @@ class Tenant:
         return await Tenant(self.lab, self.stack).push(**nats)
 
     def user(self, name, signer=None, nats=None, **options):
-        seed = create_seed(Kind.USER)
+        seed = create_seed(NkeyKind.USER)
         claims = jwt_make.user_claims(public_of_seed(seed), name, **options)
         claims["nats"] |= nats or {}
         file = self.lab.root / f"{self.name}-{name}.creds"

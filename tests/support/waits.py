@@ -21,8 +21,8 @@ _SHORTEST = 0.5
 
 
 @contextlib.contextmanager
-def counted(tell: Callable[[float], object]) -> Iterator[None]:
-    """Call ``tell`` with the seconds waited so far, whenever they grow."""
+def counted(notify: Callable[[float], object]) -> Iterator[None]:
+    """Call ``notify`` with the seconds waited so far, whenever they grow."""
     call_at = asyncio.BaseEventLoop.call_at
     sleep = time.sleep
     waited = 0.0
@@ -31,7 +31,7 @@ def counted(tell: Callable[[float], object]) -> Iterator[None]:
         nonlocal waited
         if end > waited:
             waited = end
-            tell(waited)
+            notify(waited)
 
     def counting_call_at(
         loop: asyncio.BaseEventLoop,

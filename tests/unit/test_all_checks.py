@@ -7,8 +7,8 @@ from functools import cache
 import pytest
 
 from symphony_doctor.api import Check, Cluster, Kind
-from symphony_doctor.engine.run import Outcome, run
-from symphony_doctor.model.report import Status
+from symphony_doctor.engine.run import CheckOutcome, run
+from symphony_doctor.model.report import CheckStatus
 from symphony_doctor.testing import healthy, installed_checks, judge, without
 
 CODES = [check.code for check in installed_checks()]
@@ -51,14 +51,14 @@ def test_names_are_unique() -> None:
 @pytest.mark.parametrize("code", CODES)
 def test_a_healthy_cluster_passes(code: str) -> None:
     outcome = judge(code, cluster())
-    assert (outcome.result.status, outcome.result.reason) == (Status.PASSED, "")
+    assert (outcome.result.status, outcome.result.reason) == (CheckStatus.PASSED, "")
 
 
 @pytest.mark.quick_cases(20)
 @pytest.mark.parametrize("nodes", [1, 5])
 @pytest.mark.parametrize("code", CODES)
 def test_other_sizes_pass(code: str, nodes: int) -> None:
-    assert judge(code, healthy(nodes)).result.status is Status.PASSED
+    assert judge(code, healthy(nodes)).result.status is CheckStatus.PASSED
 
 
 @pytest.mark.parametrize("code", CODES)
@@ -89,13 +89,15 @@ def test_missing_evidence_never_looks_like_health(kind: Kind, nodes: list[str] |
     assert [fault for outcome in outcomes if (fault := fault_without(kind, outcome))] == []
 
 
-def fault_without(kind: Kind, outcome: Outcome) -> str | None:
+def fault_without(kind: Kind, outcome: CheckOutcome) -> str | None:
     """Return what is wrong with the outcome of a check that ran without a kind of evidence."""
     code = outcome.check.code
     result = outcome.result
     if kind not in outcome.check.needs:
-        return None if result.status is Status.PASSED else f"{code} reads {kind}, which it does not declare: {result}"
-    is_skipped = result.status is Status.SKIPPED and "taken away by a test" in result.reason and result.unproven
+        return (
+            None if result.status is CheckStatus.PASSED else f"{code} reads {kind}, which it does not declare: {result}"
+        )
+    is_skipped = result.status is CheckStatus.SKIPPED and "taken away by a test" in result.reason and result.unproven
     return None if is_skipped else f"{code} needs {kind} and is not skipped without it: {result}"
 
 

@@ -25,7 +25,7 @@ from symphony_doctor.errors import InputError
 from symphony_doctor.formats import backup_manifest
 from symphony_doctor.formats.backup_manifest import BadBackupError, SavedIdentity, is_safe_path, safe_name
 from symphony_doctor.formats.nats.stream_archive import ENTRIES, S2_HEAD, TAR, Archive, chunks_of, flaw_of
-from symphony_doctor.reports.stream_progress import Progress
+from symphony_doctor.reports.stream_progress import StreamWorkProgress
 from symphony_doctor.sources.backups import Backup, open_backup
 from tests.support.program import call
 from tests.surface import RELEASED
@@ -160,7 +160,7 @@ def test_a_reserve_of_the_disk_is_not_usable(tmp_path: Path, monkeypatch: pytest
 def test_linked_streams_do_not_count_for_the_estimate() -> None:
     now = 0.0
     gigabyte = 2**30
-    progress = Progress(2, 104 * gigabyte, lambda: now)
+    progress = StreamWorkProgress(2, 104 * gigabyte, lambda: now)
     progress.end("linked", 100 * gigabyte)
     progress.advance("copied", gigabyte, 4 * gigabyte)
     now = 10.0

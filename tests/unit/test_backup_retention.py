@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.backup.folder import seal
 from symphony_doctor.backup.retention.losses import ExpectedStreams
-from symphony_doctor.backup.retention.policy import Retention, plan_removal, remove_backups, settle_removal
+from symphony_doctor.backup.retention.policy import BackupRetention, plan_removal, remove_backups, settle_removal
 from symphony_doctor.backup.retention.text import removal_document, removal_plan_lines, removal_result_lines
 from symphony_doctor.backup.stream_copy import write_file
 from symphony_doctor.formats.backup_manifest import Omission, SavedFile, SavedIdentity
@@ -64,13 +64,13 @@ def with_bucket(directory, number, keys, deleted=(), age=0, **config):
 @pytest.mark.parametrize(
     ("rule", "kept"),
     [
-        (Retention(2), "ab"),
-        (Retention(daily=4), "acde"),
-        (Retention(weekly=3), "ace"),
-        (Retention(monthly=3), "adf"),
-        (Retention(monthly=4), "adfg"),
-        (Retention(monthly=math.inf), "adfg"),
-        (Retention(2, 1, 1, 2), "abd"),
+        (BackupRetention(2), "ab"),
+        (BackupRetention(daily=4), "acde"),
+        (BackupRetention(weekly=3), "ace"),
+        (BackupRetention(monthly=3), "adf"),
+        (BackupRetention(monthly=4), "adfg"),
+        (BackupRetention(monthly=math.inf), "adfg"),
+        (BackupRetention(2, 1, 1, 2), "abd"),
     ],
 )
 def test_each_rule_keeps_the_last_backup_of_its_periods_that_have_one(rule, kept):
@@ -83,10 +83,10 @@ def test_each_rule_keeps_the_last_backup_of_its_periods_that_have_one(rule, kept
 @pytest.mark.parametrize(
     ("keep", "left"),
     [
-        (Retention(daily=math.inf), [1, 2, 3, 4, 5, 6]),
-        (Retention(14), [1, 2, 3, 4, 5, 6]),
-        (Retention(2), [2, 5, 6]),
-        (Retention(1), [6]),
+        (BackupRetention(daily=math.inf), [1, 2, 3, 4, 5, 6]),
+        (BackupRetention(14), [1, 2, 3, 4, 5, 6]),
+        (BackupRetention(2), [2, 5, 6]),
+        (BackupRetention(1), [6]),
     ],
 )
 def test_the_options_keep_incomplete_backups_too(tmp_path, directory, keep, left):
@@ -99,7 +99,7 @@ def test_the_options_keep_incomplete_backups_too(tmp_path, directory, keep, left
 @pytest.mark.parametrize("seed", range(8))
 def test_incomplete_backups_displace_no_complete_one_and_the_plan_names_each_removal(tmp_path, directory, seed):
     draw = random.Random(seed)  # noqa: S311
-    keep = Retention(draw.randint(1, 3), draw.randint(0, 3), draw.randint(0, 2))
+    keep = BackupRetention(draw.randint(1, 3), draw.randint(0, 3), draw.randint(0, 2))
     (only_complete := tmp_path / "complete").mkdir()
     for number in range(1, 21):
         is_whole = draw.random() < 0.5
@@ -119,14 +119,14 @@ def test_the_last_identity_and_the_backups_of_other_clusters_stay(tmp_path, dire
     write_backup(directory, day(3), identity=IDENTITY)
     write_backup(directory, day(4), identity=IDENTITY, missing=OMITTED)
     write_backup(directory, day(5))
-    save(directory, Retention(1), write_backup(tmp_path, day(6)))
+    save(directory, BackupRetention(1), write_backup(tmp_path, day(6)))
     assert days_in(directory) == [1, 3, 4, 6]
 
 
 def test_the_plan_warns_of_a_stream_that_goes(tmp_path, directory):
     write_backup(directory, day(1), saved_stream("GONE", 3), saved_stream("STAYS", 3), missing=OMITTED)
-    planned, done = save(directory, Retention(1), write_backup(tmp_path, day(2), saved_stream("STAYS", 4)))
-    plan = " ".join(" ".join(removal_plan_lines(Retention(1), planned)).split())
+    planned, done = save(directory, BackupRetention(1), write_backup(tmp_path, day(2), saved_stream("STAYS", 4)))
+    plan = " ".join(" ".join(removal_plan_lines(BackupRetention(1), planned)).split())
     assert "To be removed: 20200301T120000Z.incomplete" in plan
     assert "The only saved copy of stream alice/GONE will be lost with 20200301T120000Z.incomplete" in plan
     assert removal_document(planned)["dropped_streams"] == removal_document(done)["dropped_streams"] == ["GONE"]
@@ -145,16 +145,16 @@ def test_the_plan_warns_of_a_stream_that_goes(tmp_path, directory):
 def test_the_plan_warns_if_most_keys_go(tmp_path, directory, keys, deleted, lost):
     with_bucket(directory, 1, range(10))
     with_bucket(directory, 2, keys, deleted)
-    planned, done = save(directory, Retention(2), with_bucket(tmp_path, 3, keys, deleted))
+    planned, done = save(directory, BackupRetention(2), with_bucket(tmp_path, 3, keys, deleted))
     assert [loss.lost for loss in planned.losses] == [loss.lost for loss in done.losses] == lost
-    assert ("of 10 keys of alice/KV_cfg" in " ".join(removal_plan_lines(Retention(2), planned))) == bool(lost)
+    assert ("of 10 keys of alice/KV_cfg" in " ".join(removal_plan_lines(BackupRetention(2), planned))) == bool(lost)
     assert days_in(directory) == [2, 3]
 
 
 def test_keys_that_an_older_backup_keeps_are_no_loss(tmp_path, directory):
     with_bucket(directory, 1, range(11))
     with_bucket(directory, 2, range(10))
-    planned, _ = save(directory, Retention(1, monthly=2), with_bucket(tmp_path, 3, ()))
+    planned, _ = save(directory, BackupRetention(1, monthly=2), with_bucket(tmp_path, 3, ()))
     assert (planned.losses, days_in(directory)) == ([], [1, 3])
 
 
@@ -162,23 +162,23 @@ def test_expired_keys_and_finished_jobs_are_no_loss(tmp_path, directory):
     with_bucket(directory, 1, range(10), age=100, max_age=60 * 10**9)
     write_backup(directory, day(2), saved_stream("JOBS", 100, retention="workqueue"))
     new = write_backup(tmp_path, day(3), saved_stream("KV_cfg", 0, 10), saved_stream("JOBS", 1, retention="workqueue"))
-    planned, _ = save(directory, Retention(1), new)
+    planned, _ = save(directory, BackupRetention(1), new)
     assert (planned.losses, days_in(directory)) == ([], [3])
 
 
 def test_large_streams_are_compared_by_their_counts(tmp_path, directory):
     write_backup(directory, day(1), saved_stream("ORDERS", 1000), saved_stream("KV_large", 10**6))
     new = write_backup(tmp_path, day(2), saved_stream("ORDERS", 10, 1010), saved_stream("KV_large", 5, 10**7))
-    planned, _ = save(directory, Retention(1), new)
+    planned, _ = save(directory, BackupRetention(1), new)
     assert {(loss.noun, loss.lost) for loss in planned.losses} == {("message", 990), ("key", 10**6 - 5)}
 
 
 def test_a_loss_that_the_plan_could_not_see_waits_for_the_next_plan(tmp_path, directory):
     with_bucket(directory, 1, range(10))
-    planned, done = save(directory, Retention(1), with_bucket(tmp_path, 2, (), range(10)))
+    planned, done = save(directory, BackupRetention(1), with_bucket(tmp_path, 2, (), range(10)))
     assert (planned.losses, days_in(directory)) == ([], [1, 2])
     assert "stays until the next run" in " ".join(removal_result_lines(done))
-    planned, _ = save(directory, Retention(1), with_bucket(tmp_path, 3, (), range(10)))
+    planned, _ = save(directory, BackupRetention(1), with_bucket(tmp_path, 3, (), range(10)))
     assert ([loss.lost for loss in planned.losses], days_in(directory)) == ([10], [3])
 
 
@@ -186,5 +186,5 @@ def test_a_copy_whose_file_is_missing_does_not_count(tmp_path, directory):
     with_bucket(directory, 1, range(10))
     damaged = with_bucket(directory, 2, range(10))
     (damaged.folder / damaged.manifest.streams[0].archive.path).unlink()
-    planned, _ = save(directory, Retention(2), with_bucket(tmp_path, 3, ()))
+    planned, _ = save(directory, BackupRetention(2), with_bucket(tmp_path, 3, ()))
     assert [loss.lost for loss in planned.losses] == [10]

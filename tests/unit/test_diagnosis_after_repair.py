@@ -53,7 +53,9 @@ def replica_error(cause, nodes):
 def test_a_symptom_that_outlasts_its_cause_is_awaited_after_a_start(
     earlier_causes, cause, nodes, started, transient_codes, is_awaited
 ):
-    repair = progress.Progress(may_restart=True, confirmed_restarts=[PlannedRestart(name, "start") for name in started])
+    repair = progress.RepairProgress(
+        may_restart=True, confirmed_restarts=[PlannedRestart(name, "start") for name in started]
+    )
     repair.note_findings([replica_error(earlier, nodes) for earlier in earlier_causes], transient_codes)
     error = replica_error(cause, nodes)
     report = SimpleNamespace(findings=[error], roots=[] if cause else [error], awaits_evidence=False)

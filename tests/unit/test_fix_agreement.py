@@ -6,9 +6,9 @@ import pytest
 from msgspec.structs import replace
 
 from symphony_doctor.changes.system_access import KeyPlan
-from symphony_doctor.model.action import Step
+from symphony_doctor.model.action import ActionStep
 from symphony_doctor.model.finding import Risk
-from symphony_doctor.model.plan import Outcome, Plan, PlannedRestart, PlannedStep, Verdict
+from symphony_doctor.model.plan import PlannedRestart, PlannedStep, RepairPlan, StepOutcome, StepVerdict
 from symphony_doctor.workflows.fix.agreement import Agreement
 from symphony_doctor.workflows.fix.planner import WholePlan
 
@@ -33,8 +33,8 @@ class Person:
 
 
 def plan(title="Scale", risk=Risk.SAFE, name="p", **more):
-    step = Step("x", (), title, "", (), risk, confirm="S")
-    return WholePlan(Plan(name, (PlannedStep(f"{name}-1", "finding", "XX001", "", step),), ()), **more)
+    step = ActionStep("x", (), title, "", (), risk, confirm="S")
+    return WholePlan(RepairPlan(name, (PlannedStep(f"{name}-1", "finding", "XX001", "", step),), ()), **more)
 
 
 def test_no_leaves_nothing_to_do():
@@ -59,33 +59,33 @@ def test_a_later_plan_is_confirmed_again_only_if_it_has_something_new(later, que
 
 
 @pytest.mark.parametrize("is_deferred", [False, True])
-@pytest.mark.parametrize(("verdict", "questions"), [(Verdict.NOT_FIXED, 1), (Verdict.REFUSED, 2)])
+@pytest.mark.parametrize(("verdict", "questions"), [(StepVerdict.NOT_FIXED, 1), (StepVerdict.REFUSED, 2)])
 def test_a_refused_step_is_confirmed_again(is_deferred, verdict, questions):
     agreement = Agreement(person := Person(), ())
     if is_deferred:
         found = SimpleNamespace(id="finding", finding=SimpleNamespace(nodes=()))
-        agreement.confirm(WholePlan(Plan("p", (), ()), key=KEY, deferred=(found,)))
+        agreement.confirm(WholePlan(RepairPlan("p", (), ()), key=KEY, deferred=(found,)))
     (planned,) = agreement.confirm(plan()).plan.steps
-    agreement.withdraw_refused([Outcome(planned, verdict, "")])
+    agreement.withdraw_refused([StepOutcome(planned, verdict, "")])
     assert agreement.confirm(plan(name="q")).has_work
     assert person.questions == questions
 
 
 @pytest.mark.parametrize(
     ("verdict", "second_answer", "is_retried"),
-    [(Verdict.REFUSED, False, False), (Verdict.REFUSED, True, True), (Verdict.NOT_FIXED, False, True)],
+    [(StepVerdict.REFUSED, False, False), (StepVerdict.REFUSED, True, True), (StepVerdict.NOT_FIXED, False, True)],
 )
 def test_a_refused_destructive_step_needs_its_name_again(verdict, second_answer, is_retried):
     agreement = Agreement(Person(answers_on_losses=(True, second_answer)), ())
     (planned,) = agreement.confirm(plan(risk=Risk.DESTRUCTIVE)).plan.steps
-    agreement.withdraw_refused([Outcome(planned, verdict, "")])
+    agreement.withdraw_refused([StepOutcome(planned, verdict, "")])
     assert agreement.confirm(plan(risk=Risk.DESTRUCTIVE, name="q")).has_work == is_retried
 
 
 def test_the_repair_of_a_deferred_finding_is_covered_unless_it_loses_data():
     agreement = Agreement(person := Person(), ())
     found = SimpleNamespace(id="finding", finding=SimpleNamespace(nodes=("node2",)))
-    assert agreement.confirm(WholePlan(Plan("p", (), ()), key=KEY, deferred=(found,))).key == KEY
+    assert agreement.confirm(WholePlan(RepairPlan("p", (), ()), key=KEY, deferred=(found,))).key == KEY
     assert agreement.confirm(plan(restarts=(RESTART,))).has_work
     assert not agreement.confirm(plan(risk=Risk.DESTRUCTIVE)).has_work
     assert person.questions == 1

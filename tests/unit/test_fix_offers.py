@@ -9,11 +9,11 @@ from msgspec.structs import replace
 
 from symphony_doctor.api import Cluster, Edit, Finding, Remedy, Restart, Seen, Severity, Start, Subject, check
 from symphony_doctor.changes.repair_options import RepairOptions
-from symphony_doctor.cli.paths import in_full
+from symphony_doctor.cli.paths import with_absolute_path
 from symphony_doctor.engine.diagnose import diagnose
 from symphony_doctor.engine.providers import BUILT_IN_ORIGIN
 from symphony_doctor.model.evidence import Missing, Reason
-from symphony_doctor.model.plan import Plan
+from symphony_doctor.model.plan import RepairPlan
 from symphony_doctor.model.report import Report
 from symphony_doctor.reports.text.screen import to_screen
 from symphony_doctor.sources.node.directory import NodeDirectory
@@ -21,7 +21,7 @@ from symphony_doctor.sources.request import Request
 from symphony_doctor.testing import changed, healthy
 from symphony_doctor.workflows.fix.offers import with_fix_commands
 from symphony_doctor.workflows.fix.planner import WholePlan
-from symphony_doctor.workflows.fix.progress import Progress
+from symphony_doctor.workflows.fix.progress import RepairProgress
 
 from . import forbidding
 
@@ -65,8 +65,8 @@ def test_nothing_is_offered_that_fix_would_not_do() -> None:
 
 
 def test_after_a_plan_without_work_only_a_command_with_more_permits_is_offered() -> None:
-    progress = Progress(may_restart=False)
-    progress.note_planned(WholePlan(Plan("", (), ())), {offered(healthy(), restart("node2")).findings[0].id})
+    progress = RepairProgress(may_restart=False)
+    progress.note_planned(WholePlan(RepairPlan("", (), ())), {offered(healthy(), restart("node2")).findings[0].id})
     for had_permit in (True, False):
         given = RepairOptions(restart=had_permit)
         report = offered(healthy(), restart("node2"), given=given, attempted=progress.refused_ids)
@@ -107,13 +107,13 @@ def test_a_plan_that_fails_costs_only_its_offer(monkeypatch) -> None:
 
 def test_the_options_of_an_offer_work_from_any_directory(monkeypatch, tmp_path: Path) -> None:
     monkeypatch.chdir(tmp_path)
-    assert [in_full(each) for each in ("n1", "a=n1", "./a=b")] == [
+    assert [with_absolute_path(each) for each in ("n1", "a=n1", "./a=b")] == [
         f"{tmp_path}/n1",
         f"a={tmp_path}/n1",
         f"{tmp_path}/a=b",
     ]
     for elsewhere in ("ssh://h/opt/a=b", "a=ssh://h/opt", "docker://c/opt", "a=k8s://n/p/opt"):
-        assert in_full(elsewhere) == elsewhere
+        assert with_absolute_path(elsewhere) == elsewhere
 
 
 def on_screen(report: Report, verbosity: int = 0) -> set[str]:

@@ -8,12 +8,12 @@ from pathlib import Path
 from symphony_doctor.model.command import Operation
 from symphony_doctor.model.evidence import Missing, Reason
 from symphony_doctor.safety.node_store import StreamKey
-from symphony_doctor.safety.prediction import Danger, Forecast, Loss, PossibleLoss
-from symphony_doctor.safety.refusal import objection
+from symphony_doctor.safety.prediction import Danger, Forecast, PossibleLoss, PredictedLoss
+from symphony_doctor.safety.refusal import refusal_of_forecast
 
 ROOT = Path(__file__).parents[2]
 UNREAD = Missing.of(Reason.READ_TIMED_OUT)
-LOSS = Loss("node2", Danger.LAST_COPY, (StreamKey("A", "ORDERS"),))
+LOSS = PredictedLoss("node2", Danger.LAST_COPY, (StreamKey("A", "ORDERS"),))
 
 
 def lines_that_read_losses(source: str) -> list[int]:
@@ -50,6 +50,6 @@ def test_risks_are_the_known_losses_and_then_the_unknown() -> None:
 
 
 def test_only_a_step_that_is_known_to_be_safe_has_no_objection() -> None:
-    assert objection(Operation.REMOVE, Forecast()) == ""
-    assert "ORDERS would be lost" in objection(Operation.REMOVE, Forecast((LOSS,)))
-    assert "only copy on node3" in objection(Operation.REMOVE, Forecast((), (("node3", UNREAD),)))
+    assert refusal_of_forecast(Operation.REMOVE, Forecast()) == ""
+    assert "ORDERS would be lost" in refusal_of_forecast(Operation.REMOVE, Forecast((LOSS,)))
+    assert "only copy on node3" in refusal_of_forecast(Operation.REMOVE, Forecast((), (("node3", UNREAD),)))

@@ -9,7 +9,7 @@ import tarfile
 import pytest
 
 from symphony_doctor.backup.kept import export as exporting
-from symphony_doctor.backup.kept.export import Place, export_streams
+from symphony_doctor.backup.kept.export import StreamLocation, export_streams
 from symphony_doctor.errors import NotDoneError
 from symphony_doctor.formats.nats import s2
 from symphony_doctor.formats.nats.message_block import TOMBSTONE
@@ -39,7 +39,7 @@ class Copies:
             (folder / "obs" / name / "meta.inf").write_text(json.dumps({"Name": name, "durable_name": name}))
             (folder / "obs" / name / "o.dat").write_bytes(bytes([22, 2, *[position] * 4, 0, 0]))
         shell = NodeShell(node.name, NodeDirectory(node), os.environ, "")
-        self.places.append(Place(shell, str(node), frozenset({KEY})))
+        self.places.append(StreamLocation(shell, str(node), frozenset({KEY})))
         return folder
 
     def export(self):

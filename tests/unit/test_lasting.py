@@ -8,9 +8,9 @@ from msgspec.structs import replace
 
 from symphony_doctor.api import Because, Cluster, Finding, Gap, Kind, Same, Seen, Severity, Subject, check, known
 from symphony_doctor.engine.diagnose import diagnose
-from symphony_doctor.engine.lasting import LIVE, is_confirmed
+from symphony_doctor.engine.lasting import LIVE, findings_need_confirming
 from symphony_doctor.model.cluster import ONE_SAMPLE, with_earlier
-from symphony_doctor.model.report import Status
+from symphony_doctor.model.report import CheckStatus
 from symphony_doctor.testing import changed, healthy, installed_checks, without
 
 
@@ -39,7 +39,7 @@ def test_only_what_both_samples_show_is_a_finding() -> None:
 
 def test_a_finding_that_is_new_in_the_second_sample_leaves_the_cluster_healthy() -> None:
     report = diagnose([no_routes], with_earlier(sample("node2"), sample()))
-    assert (report.is_healthy, report.results[0].status) == (True, Status.PASSED)
+    assert (report.is_healthy, report.results[0].status) == (True, CheckStatus.PASSED)
 
 
 def test_one_sample_is_neither_an_alarm_nor_healthy() -> None:
@@ -67,7 +67,7 @@ def test_a_sample_that_lacks_the_evidence_does_not_refute_a_finding() -> None:
 
 def test_each_built_in_check_of_live_state_is_confirmed_or_has_a_reason() -> None:
     live = {each.code for each in installed_checks() if LIVE.intersection(each.needs)}
-    confirmed = {each.code for each in installed_checks() if is_confirmed(each)}
+    confirmed = {each.code for each in installed_checks() if findings_need_confirming(each)}
     exempt = {each.code for each in installed_checks() if len(each.why_one_sample.split()) > 3}
     assert confirmed >= {"QU001", "JS003", "JS004", "RT006", "AC001", "UI001"}
     assert (confirmed | exempt, confirmed & exempt) == (live, set())

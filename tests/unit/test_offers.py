@@ -12,11 +12,11 @@ import pytest
 
 from symphony_doctor.cli.login import LoginOptions
 from symphony_doctor.cli.main import COMMANDS, cli
-from symphony_doctor.cli.request import Target, cluster_options
+from symphony_doctor.cli.request import ClusterOptions, cluster_options
 from symphony_doctor.model.command import Command, command_line, doctor_command, doctor_line, shell_line
-from symphony_doctor.model.offers import Launcher, carrying, for_another_machine, launched_by
+from symphony_doctor.model.offers import Launcher, carrying_options, for_another_machine, launched_by
 from symphony_doctor.model.words import wrap
-from symphony_doctor.reports.text.page import Page
+from symphony_doctor.reports.text.page import TextPage
 from symphony_doctor.sources.sudo_caller import is_started_by_sudo
 from tests.support.tools import ROOT
 
@@ -50,12 +50,12 @@ def test_only_the_first_words_of_a_command_change() -> None:
 
 def test_a_command_for_another_machine_keeps_the_plain_name() -> None:
     words = ("symphony-doctor", "run")
-    with launched_by(UNDER_SUDO), carrying(cluster=JUMP):
+    with launched_by(UNDER_SUDO), carrying_options(cluster=JUMP):
         assert command_line(Command(words, "node2")) == "symphony-doctor run"
         assert command_line(Command(words, "node1", is_here=True)) == f"sudo '{PATH}' run"
         with for_another_machine():
             assert doctor_line("run") == "symphony-doctor run"
-    with launched_by(UNDER_SUDO), carrying(reads_bundles=True):
+    with launched_by(UNDER_SUDO), carrying_options(reads_bundles=True):
         assert shell_line(*words) == "symphony-doctor run"
         assert shell_line(*words, "--bundle", "b") == f"sudo '{PATH}' run --bundle b"
 
@@ -64,7 +64,7 @@ def test_root_without_sudo_gets_none_unless_the_nodes_need_it() -> None:
     restart = Command(("sudo", "systemctl", "restart", "symphony"), "node2")
     with launched_by(Launcher(lacks_sudo=True)):
         assert command_line(restart) == "systemctl restart symphony"
-        with carrying(cluster=JUMP):
+        with carrying_options(cluster=JUMP):
             assert command_line(restart) == "sudo systemctl restart symphony"
 
 
@@ -79,7 +79,7 @@ def test_other_hosts_are_offered_with_sudo_to_an_ordinary_user() -> None:
     assert doctor_line("run --ssh") == "symphony-doctor run --ssh"
     with launched_by(UNDER_SUDO):
         assert doctor_line("run --ssh") == f"'{PATH}' run --ssh --sudo"
-        with carrying(cluster=("--ssh", "symphony")):
+        with carrying_options(cluster=("--ssh", "symphony")):
             assert doctor_line("run --ssh") == f"sudo '{PATH}' run --ssh symphony"
 
 
@@ -92,8 +92,8 @@ def test_other_hosts_are_offered_with_sudo_to_an_ordinary_user() -> None:
 )
 def test_each_command_accepts_the_options_that_it_is_given(command: str) -> None:
     login = LoginOptions(servers=("nats://n1",), creds=(Path("a.creds"),), context="c", tlsca=Path("ca"))
-    target = Target(login, None, ("ssh://n1",), "op", True, True, "p", "n", profile="p", no_seeds=True)  # noqa: FBT003
-    with carrying(cluster=cluster_options(target), journal=("--journal", "j"), services=("--service", "s")):
+    target = ClusterOptions(login, None, ("ssh://n1",), "op", True, True, "p", "n", profile="p", no_seeds=True)  # noqa: FBT003
+    with carrying_options(cluster=cluster_options(target), journal=("--journal", "j"), services=("--service", "s")):
         _, *words = shlex.split(doctor_line(command))
 
     found: click.Command | None = cli
@@ -105,15 +105,15 @@ def test_each_command_accepts_the_options_that_it_is_given(command: str) -> None
 
 
 def test_a_login_in_a_url_is_not_repeated() -> None:
-    target = Target(LoginOptions(servers=("nats://op:secret@n1:4222,token@n2",)), None)
+    target = ClusterOptions(LoginOptions(servers=("nats://op:secret@n1:4222,token@n2",)), None)
     assert cluster_options(target) == ("--server", "nats://n1:4222,n2")
 
 
 def test_a_line_never_ends_inside_a_command() -> None:
-    with launched_by(UNDER_SUDO), carrying(cluster=JUMP):
+    with launched_by(UNDER_SUDO), carrying_options(cluster=JUMP):
         command = doctor_command("fix undo", "0f7656")
         text = f"The step has failed halfway. To roll it back, run {command} and diagnose again"
-        page = Page(80)
+        page = TextPage(80)
         page.wrap([(text, "")])
         for lines in (wrap(text, 80), page.text(color=False).splitlines()):
             assert (lines[1].startswith(command), " ".join(lines)) == (True, text)

@@ -7,16 +7,16 @@ import pytest
 from msgspec.structs import replace
 
 from symphony_doctor.changes.dialogue import Dialogue
-from symphony_doctor.model.action import Action, Refusal, Step
+from symphony_doctor.model.action import Action, ActionStep, Refusal
 from symphony_doctor.model.finding import Finding, Remedy, Risk, Severity, Subject
-from symphony_doctor.model.plan import Outcome, PlannedStep, Verdict
+from symphony_doctor.model.plan import PlannedStep, StepOutcome, StepVerdict
 from symphony_doctor.model.report import ReportedFinding
 from symphony_doctor.model.steps import Start
 from symphony_doctor.operations.shell import NodeShell
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.testing import changed, healthy
-from symphony_doctor.workflows.fix.progress import Progress
-from symphony_doctor.workflows.fix.repair import Repair
+from symphony_doctor.workflows.fix.progress import RepairProgress
+from symphony_doctor.workflows.fix.repair import RepairRun
 from symphony_doctor.workflows.fix.selection import _is_unrelated_warning
 from tests.support.sessions import NO_FINDINGS, FakeSession, without
 from tests.support.virtual_time import run
@@ -50,7 +50,7 @@ def repair(tmp_path, monkeypatch):
             code = parameters["code"]
             if code == "BB001" and "AA001" not in repaired:
                 return Refusal("repair AA001 first", frozenset({("AA001", "")}))
-            return (Step("x", (("code", code),), f"Repair {code}", "here", (), Risk.SAFE),)
+            return (ActionStep("x", (("code", code),), f"Repair {code}", "here", (), Risk.SAFE),)
 
         async def apply(step, action_io):
             action_io.began({})
@@ -60,7 +60,7 @@ def repair(tmp_path, monkeypatch):
         session = FakeSession(tmp_path, look(), look, yes=False)
         session.checks = ()
         session.observe = session.diagnose
-        course = Repair(session)
+        course = RepairRun(session)
         course.actions["x"] = Action("x", "", plan, apply, undo=apply)
         course.close(run(course.in_rounds(session.report, ())))
         return re.sub(r" \(\d+\.\d s\)", "", "\n".join(session.said)), repaired
@@ -95,10 +95,10 @@ def test_a_warning_asks_for_its_decision_only_without_an_error(repair, has_error
 @pytest.mark.parametrize(("edited_node", "is_unrelated"), [("node1", False), ("node2", True)])
 def test_a_warning_on_an_edited_node_belongs_to_the_repair(tmp_path, monkeypatch, edited_node, is_unrelated):
     monkeypatch.setattr(sys.stdin, "isatty", lambda: True)
-    step = Step("x", (("node", edited_node),), "Edit", "here", (), Risk.SAFE)
-    progress = Progress(may_restart=True)
+    step = ActionStep("x", (("node", edited_node),), "Edit", "here", (), Risk.SAFE)
+    progress = RepairProgress(may_restart=True)
     progress.has_changed = True
-    progress.outcomes.append(Outcome(PlannedStep("s-1", "AA001-1", "AA001", "", step), Verdict.FIXED, "edited"))
+    progress.outcomes.append(StepOutcome(PlannedStep("s-1", "AA001-1", "AA001", "", step), StepVerdict.FIXED, "edited"))
     session = FakeSession(tmp_path, (NO_FINDINGS, healthy()), yes=False)
     assert _is_unrelated_warning(session, found("CC001", Severity.WARNING), progress) is is_unrelated
 
@@ -119,7 +119,7 @@ def test_a_step_behind_a_restart_runs_if_the_node_has_returned_in_the_meantime(t
         return replace(NO_FINDINGS, findings=() if repaired else (found("BB001"),)), cluster
 
     def plan(_parameters, _cluster):
-        return (Step("x", (), "Repair BB001", "here", (), Risk.SAFE),)
+        return (ActionStep("x", (), "Repair BB001", "here", (), Risk.SAFE),)
 
     async def apply(_step, action_io):
         action_io.began({})
@@ -132,7 +132,7 @@ def test_a_step_behind_a_restart_runs_if_the_node_has_returned_in_the_meantime(t
     session.options = replace(session.options, restart=True)
     session.checks = ()
     session.observe = session.diagnose
-    course = Repair(session)
+    course = RepairRun(session)
     course.actions["x"] = Action("x", "", plan, apply, undo=apply)
 
     run(course.in_rounds(session.report, ()))

@@ -16,12 +16,12 @@ from symphony_doctor.repairs.actions.meta import remove_peer
 from symphony_doctor.repairs.actions.procedure import parameters_of, procedure
 from symphony_doctor.reports.stopping import stopping_document, stopping_lines
 from symphony_doctor.safety.gate import Gate
-from symphony_doctor.safety.only_copies import Holdings, OnlyCopy, lost_with
+from symphony_doctor.safety.only_copies import DataPlacement, OnlyCopy, lost_with
 from symphony_doctor.safety.prediction import PossibleLoss
 from symphony_doctor.safety.stopping import stopping
 from symphony_doctor.testing import changed, healthy
 from symphony_doctor.testing.parts import NOW, USER
-from tests.support.sessions import obstacle
+from tests.support.sessions import refusal
 
 from .held_streams import NODES, after, cache, holding, stream
 
@@ -120,7 +120,7 @@ def test_a_consumer_needs_a_replica_elsewhere(
     cluster = reporting(healthy(), "node2", consumers=(consumer,))
     assert (answer(cluster, "node2"), answer(cluster, "node3")) == (ok, True)
     assert ("KV_jobs > billing" in "\n".join(stopping_lines(stopping(cluster, ["node2"]), 3))) is not ok
-    assert ("KV_jobs > billing" in obstacle(Gate(cluster), "node2", Operation.RESTART)) is not ok
+    assert ("KV_jobs > billing" in refusal(Gate(cluster), "node2", Operation.RESTART)) is not ok
     assert lost(cluster, Operation.RESTART, "node2") == (["KV_jobs > billing"] if at_restart else [])
     assert lost(cluster, Operation.REPLACE, "node2") == (["KV_jobs > billing"] if at_replacement else [])
 
@@ -129,7 +129,7 @@ def test_consumers_that_were_not_read_are_unknown() -> None:
     cluster = reporting(healthy(), "node2", consumers_lacking=Missing.of(Reason.READ_TIMED_OUT))
     assert (answer(cluster, "node2"), answer(cluster, "node3")) == (None, True)
     assert [type(each) for each in lost_with(cluster, Operation.RESTART, ["node2"])] == [PossibleLoss]
-    assert obstacle(Gate(cluster), "node2", Operation.RESTART)
+    assert refusal(Gate(cluster), "node2", Operation.RESTART)
 
 
 # Replicas
@@ -140,14 +140,14 @@ def test_one_sample_does_not_tell_a_busy_replica_from_one_that_loads() -> None:
     found = stopping(cluster, ["node3"])
     assert (stopping_document(found)["ok"], found.needs_second_sample) == (None, True)
     assert ("", "whether the replicas of 1 stream are in sync. Use --samples 2") in found.unknown
-    assert obstacle(Gate(cluster, is_preview=True), "node3", Operation.RESTART) == ""
+    assert refusal(Gate(cluster, is_preview=True), "node3", Operation.RESTART) == ""
     assert (answer(cluster, "node2"), stopping(cluster, ["node2"]).needs_second_sample) == (True, False)
 
 
 def test_a_replica_that_its_leader_calls_current_may_still_load() -> None:
     cluster = after(cache(1500, node2=300), cache(1600, node2=900))
     assert (answer(cluster, "node3"), answer(cluster, "node2")) == (False, True)
-    assert "node2 is behind by 600 messages" in obstacle(Gate(cluster), "node3", Operation.RESTART)
+    assert "node2 is behind by 600 messages" in refusal(Gate(cluster), "node3", Operation.RESTART)
     assert lost(cluster, Operation.RESTART, "node3") == []
 
 
@@ -185,7 +185,7 @@ RESTART = Operation.RESTART
 
 
 def test_replicated_memory_is_lost_only_if_all_its_nodes_are_down_together() -> None:
-    holdings = Holdings(cache(10))
+    holdings = DataPlacement(cache(10))
     assert holdings.lost_in_turn((RESTART, name) for name in NODES) == ()
     assert holdings.lost_in_turn((each, name) for name in NODES for each in (STOP, START)) == ()
     (only,) = holdings.lost_in_turn((each, name) for each in (STOP, START) for name in NODES)

@@ -10,10 +10,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from symphony_doctor.assemble import Scope, assemble
+from symphony_doctor.assemble import RunScope, assemble
 from symphony_doctor.engine.diagnose import diagnose
 from symphony_doctor.model.cluster import Cluster, Node
-from symphony_doctor.model.evidence import Missing, Seen, State
+from symphony_doctor.model.evidence import EvidenceState, Missing, Seen
 from symphony_doctor.model.jetstream import JetStream
 from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.model.server import Health
@@ -26,7 +26,7 @@ from symphony_doctor.sources.observation import (
 )
 from symphony_doctor.testing import NOW, OPERATOR, SYSTEM, healthy, installed_checks, token
 
-SILENT = Missing(State.TIMED_OUT, "no answer within 5 s")
+SILENT = Missing(EvidenceState.TIMED_OUT, "no answer within 5 s")
 FILES = ("symphony_config", "nats_config", "account_files", "stream_directories")
 ANSWERS = ("greeting", "server", "routes", "jetstream", "meta_group", "health", "resolver_accounts")
 FOREIGN = "O" + "F" * 55
@@ -123,12 +123,12 @@ def comparable(report: Report) -> tuple[object, ...]:
     return report.cluster_name, report.nodes, results, report.findings
 
 
-scopes = st.builds(Scope, st.booleans(), st.booleans(), st.booleans())
+scopes = st.builds(RunScope, st.booleans(), st.booleans(), st.booleans())
 
 
 @given(observations(), scopes, st.data())
 def test_the_order_of_observations_changes_neither_snapshot_nor_report(
-    every: list[Observation], scope: Scope, data: st.DataObject
+    every: list[Observation], scope: RunScope, data: st.DataObject
 ) -> None:
     other = data.draw(st.permutations(every))
 
@@ -163,7 +163,7 @@ def test_no_whole_answer_is_printed_to_sort_it(*, named: bool) -> None:
         for storage in (1, 2, 2)
     ]
 
-    one, two = (assemble(order, NOW, Scope()) for order in (every, every[::-1]))
+    one, two = (assemble(order, NOW, RunScope()) for order in (every, every[::-1]))
 
     assert [node.name for node in one.nodes] == ["node1", "node2", "node3"]
     assert one == two
@@ -177,7 +177,7 @@ def test_answers_that_json_cannot_hold_are_sorted(name: object) -> None:
         for ok in (True, False)
     ]
 
-    assert assemble(every, NOW, Scope()) == assemble(every[::-1], NOW, Scope())
+    assert assemble(every, NOW, RunScope()) == assemble(every[::-1], NOW, RunScope())
 
 
 def identity(found: ReportedFinding) -> tuple[str, str, frozenset[str], str | None]:
@@ -185,7 +185,7 @@ def identity(found: ReportedFinding) -> tuple[str, str, frozenset[str], str | No
 
 
 @given(observations(UNIQUE), scopes, st.data())
-def test_the_order_of_nodes_changes_no_finding(every: list[Observation], scope: Scope, data: st.DataObject) -> None:
+def test_the_order_of_nodes_changes_no_finding(every: list[Observation], scope: RunScope, data: st.DataObject) -> None:
     cluster = assemble(every, NOW, scope)
     other = replace(cluster, nodes=tuple(data.draw(st.permutations(cluster.nodes))))
 

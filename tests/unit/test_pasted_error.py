@@ -10,7 +10,7 @@ import pytest
 
 from symphony_doctor.formats.nats.known_errors import known_error
 from symphony_doctor.why.answer import LINKS
-from symphony_doctor.why.complaint import LONGEST, Complaint
+from symphony_doctor.why.complaint import MAX_ERROR_CHARACTERS, Complaint
 from symphony_doctor.why.pasted_error import complaint_of
 from symphony_doctor.why.without_cluster import QUESTIONS
 from tests.measure.client_errors.failures import COPIES, mistakes, recordings
@@ -110,7 +110,10 @@ def test_an_error_that_the_program_handled_does_not_count() -> None:
 
 
 def test_the_error_is_found_in_a_very_long_line() -> None:
-    assert_is_like(f"{'word ' * LONGEST}nats: no responders available {'word ' * LONGEST}", "no responders")
+    assert_is_like(
+        f"{'word ' * MAX_ERROR_CHARACTERS}nats: no responders available {'word ' * MAX_ERROR_CHARACTERS}",
+        "no responders",
+    )
 
 
 def test_a_message_that_a_terminal_wrapped_stays_whole() -> None:

@@ -5,15 +5,15 @@ import json
 import pytest
 
 from symphony_doctor.formats.nats import jwt_make
-from symphony_doctor.formats.nats.nkey import Kind, create_seed, public_of_seed
-from symphony_doctor.why.complaint import LONGEST, Complaint
+from symphony_doctor.formats.nats.nkey import NkeyKind, create_seed, public_of_seed
+from symphony_doctor.why.complaint import MAX_ERROR_CHARACTERS, Complaint
 from symphony_doctor.why.pasted_error import complaint_of
 from symphony_doctor.why.pasted_secrets import has_secret
 from tests.support.program import call
 from tests.surface import RELEASED
 
-SEED = create_seed(Kind.USER)
-JWT = jwt_make.encode(jwt_make.user_claims(public_of_seed(SEED), "app"), create_seed(Kind.ACCOUNT), issued_at=1)
+SEED = create_seed(NkeyKind.USER)
+JWT = jwt_make.encode(jwt_make.user_claims(public_of_seed(SEED), "app"), create_seed(NkeyKind.ACCOUNT), issued_at=1)
 SECRETS = {
     "seed": SEED,
     "seed in a subject": f"orders.{SEED}",
@@ -58,8 +58,10 @@ def test_a_masked_name_is_not_taken(name):
 
 
 def test_a_long_line_is_not_cut_within_a_secret():
-    for padding in range(LONGEST - 60, LONGEST, 10):
-        assert_is_masked(complaint_of(f"timeout {'x' * padding} {SEED} {'y' * LONGEST}", Complaint()).error)
+    for padding in range(MAX_ERROR_CHARACTERS - 60, MAX_ERROR_CHARACTERS, 10):
+        assert_is_masked(
+            complaint_of(f"timeout {'x' * padding} {SEED} {'y' * MAX_ERROR_CHARACTERS}", Complaint()).error
+        )
 
 
 @pytest.mark.parametrize("name", ["SOAPREQUESTHANDLERQUEUE", f"ABSUA{'B' * 51}", "token=orders", "eyJ.a.b"])

@@ -15,7 +15,7 @@ import pytest
 from msgspec.structs import replace
 
 from symphony_doctor.bundles.manifest import read_json, to_json
-from symphony_doctor.model.evidence import Missing, Reason, State
+from symphony_doctor.model.evidence import EvidenceState, Missing, Reason
 from symphony_doctor.model.reason import sentence
 from symphony_doctor.sources.deadline import connection_failure, describe_connection_error
 
@@ -128,7 +128,7 @@ def test_each_reason_has_a_state_and_a_sentence_of_its_own(reason: Reason) -> No
 
 
 def test_what_was_read_before_it_failed_stands_first() -> None:
-    missing = Missing(State.UNREACHABLE, "EOF", "JSZ", Reason.CONNECTION_LOST, part="3 of 10 accounts")
+    missing = Missing(EvidenceState.UNREACHABLE, "EOF", "JSZ", Reason.CONNECTION_LOST, part="3 of 10 accounts")
     assert missing.why == "3 of 10 accounts were read: JSZ: the connection was lost (EOF)"
 
 

@@ -16,7 +16,7 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from symphony_doctor.formats.nats import jwt_make, nkey
-from symphony_doctor.formats.nats.nkey import Kind
+from symphony_doctor.formats.nats.nkey import NkeyKind
 from symphony_doctor.formats.printable import printable
 from symphony_doctor.formats.secrets.find import SecretKind
 from symphony_doctor.secrets.leaks import is_ordinary
@@ -39,7 +39,7 @@ def pem(kind: str = "RSA PRIVATE KEY") -> str:
 
 def jwts() -> tuple[str, str, str]:
     """Make an operator's, an account's and a user's."""
-    operator, account, user = (nkey.create_seed(kind) for kind in (Kind.OPERATOR, Kind.ACCOUNT, Kind.USER))
+    operator, account, user = (nkey.create_seed(kind) for kind in (NkeyKind.OPERATOR, NkeyKind.ACCOUNT, NkeyKind.USER))
     public = [nkey.public_of_seed(seed) for seed in (operator, account, user)]
     return (
         jwt_make.encode(jwt_make.operator_claims(public[0], "O"), operator, issued_at=NOW),
@@ -68,8 +68,8 @@ def test_the_registry_keeps_to_itself(secrets: Secrets) -> None:
 
 def redacted_whole() -> dict[str, str]:
     return {
-        **{f"seed of {kind}": nkey.create_seed(kind) for kind in Kind},
-        "expanded key": nkeys.from_seed(nkey.create_seed(Kind.USER).encode()).private_key.decode(),
+        **{f"seed of {kind}": nkey.create_seed(kind) for kind in NkeyKind},
+        "expanded key": nkeys.from_seed(nkey.create_seed(NkeyKind.USER).encode()).private_key.decode(),
         "user jwt": jwts()[2],
         "cut user jwt": jwts()[2][:-30],
         "token of others": "eyJhbGciOiJSUzI1NiJ9.eyJzdWIiOiJ4In0.c2lnbmF0dXJl",
@@ -93,7 +93,7 @@ def test_secrets_are_masked_wherever_they_stand(case: str, secrets: Secrets) -> 
 
 def test_what_is_public_stays(secrets: Secrets) -> None:
     operator, account, _ = jwts()
-    text = f"{operator}\n{account} {nkey.public_of_seed(nkey.create_seed(Kind.USER))} {operator[:-20]}"
+    text = f"{operator}\n{account} {nkey.public_of_seed(nkey.create_seed(NkeyKind.USER))} {operator[:-20]}"
     certificate = pem("CERTIFICATE")
     assert secrets.redact(text) == text
     assert secrets.redact(certificate) == certificate
@@ -216,7 +216,7 @@ SPELLINGS: dict[str, Callable[[str], str]] = {
 }  # fmt: skip
 
 
-MAKERS = [lambda: PASSWORD, lambda: nkey.create_seed(Kind.USER), lambda: jwts()[2], pem, lambda: "???>>>~~~\x7f"]
+MAKERS = [lambda: PASSWORD, lambda: nkey.create_seed(NkeyKind.USER), lambda: jwts()[2], pem, lambda: "???>>>~~~\x7f"]
 
 
 @pytest.mark.parametrize("spelling", SPELLINGS)
@@ -240,7 +240,7 @@ def test_every_spelling_is_masked_with_what_belongs_to_it(
 def test_url_encoding_is_seen_through_however_often_it_was_done(times: int, safe: str, secrets: Secrets) -> None:
     """Also of a seed that nobody has seen before, and of letters that need no encoding."""
     known = "p@ss w/rd&Ö7!x"
-    seed = nkey.create_seed(Kind.USER)
+    seed = nkey.create_seed(NkeyKind.USER)
     secrets.fingerprint(known)
     for secret in (known, seed):
         spelt = quote(secret, safe=safe) if secret is known else "".join(f"%{ord(each):02x}" for each in secret)
@@ -251,7 +251,7 @@ def test_url_encoding_is_seen_through_however_often_it_was_done(times: int, safe
 
 
 def test_a_seed_in_lower_case_is_masked(secrets: Secrets) -> None:
-    seed = nkey.create_seed(Kind.OPERATOR).lower()
+    seed = nkey.create_seed(NkeyKind.OPERATOR).lower()
     masked = secrets.redact(f"no stream {seed}: gone")
     assert masked == f"no stream {secrets.fingerprint(seed)}: gone"
 
@@ -272,7 +272,7 @@ def test_every_spelling_is_noticed(spelling: str, make: Callable[[], str], secre
 
 
 def test_a_leak_says_what_and_where(secrets: Secrets) -> None:
-    seed = nkey.create_seed(Kind.ACCOUNT)
+    seed = nkey.create_seed(NkeyKind.ACCOUNT)
     mask = secrets.fingerprint(seed)
     (leak,) = (leak for leak in secrets.leaks(f"ä\n\nx {seed}".encode()) if leak.form == "plain")
     assert (leak.offset, leak.line, leak.fingerprint) == (6, 3, mask)
@@ -294,7 +294,7 @@ def test_whatever_is_registered_is_found_as_it_is(secret: str, before: str, afte
 
 
 def test_parts_of_long_secrets_are_noticed(secrets: Secrets) -> None:
-    seed = nkey.create_seed(Kind.USER)
+    seed = nkey.create_seed(NkeyKind.USER)
     key = pem()
     token = jwts()[2]
     for secret in (seed, key, token):
@@ -308,9 +308,9 @@ def test_parts_of_long_secrets_are_noticed(secrets: Secrets) -> None:
 
 
 def test_public_things_beside_secrets_are_no_leaks(secrets: Secrets) -> None:
-    seed = nkey.create_seed(Kind.ACCOUNT)
+    seed = nkey.create_seed(NkeyKind.ACCOUNT)
     operator, account, user = jwts()
-    creds = jwt_make.credentials_file(user, nkey.create_seed(Kind.USER))
+    creds = jwt_make.credentials_file(user, nkey.create_seed(NkeyKind.USER))
     for secret in (seed, user, creds):
         secrets.fingerprint(secret)
     others = jwt_make.credentials_file("secret:12345678", "secret:12345678")
@@ -414,7 +414,7 @@ def test_a_key_of_a_run_has_at_least_16_bytes() -> None:
 
 def test_the_kind_of_a_secret_is_told_by_its_own_fingerprint(secrets: Secrets) -> None:
     password = secrets.fingerprint("Tr0ub4dor&3")
-    seed = secrets.fingerprint(nkey.create_seed(Kind.USER))
+    seed = secrets.fingerprint(nkey.create_seed(NkeyKind.USER))
     assert secrets.kind_of(seed) is SecretKind.SEED
     assert secrets.kind_of(password) is SecretKind.PASSWORD
     assert secrets.kind_of("secret:00000000") is None

@@ -25,7 +25,7 @@ from symphony_doctor.model.judging import Mute
 from symphony_doctor.model.report import Report
 from symphony_doctor.repairs.history import history
 from symphony_doctor.repairs.saved_report import read_saved
-from symphony_doctor.reports.baseline import narrowed
+from symphony_doctor.reports.baseline import narrow_to_baseline_changes
 from symphony_doctor.reports.comparison import compare
 from symphony_doctor.reports.json_v1 import SCHEMA, convert, to_json
 from symphony_doctor.testing import installed_checks
@@ -102,7 +102,9 @@ def test_a_baseline_of_a_release_matches_the_same_faults(name: str) -> None:
     now = report_of(CLUSTERS / f"{name}.tar.gz")
     found = compare(before, convert(now))
     assert (found.gone, found.changed, found.unknown) == ((), (), ())
-    assert {each.code for each in narrowed(now, before).findings}.isdisjoint(each.code for each in before.findings)
+    assert {each.code for each in narrow_to_baseline_changes(now, before).findings}.isdisjoint(
+        each.code for each in before.findings
+    )
 
 
 @pytest.fixture(scope="module")
@@ -120,7 +122,7 @@ def test_saved_reports_of_two_releases_are_compared(isolated: Report, tmp_path: 
 def test_an_isolated_node_is_new_where_one_route_was_missing_before(isolated: Report) -> None:
     before = read_report(CLUSTERS / "isolated-node.json")
     before = replace(before, findings=[each for each in before.findings if each.subject.name != "node1 <-> node2"])
-    assert "RT006" in [each.code for each in narrowed(isolated, before).findings]
+    assert "RT006" in [each.code for each in narrow_to_baseline_changes(isolated, before).findings]
 
 
 def route(name: str, until: date = date.max, severity: Severity = Severity.CRITICAL) -> Mute:

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.changes.runner.node_steps import RestartNode
 from symphony_doctor.model.action import RepairRefused
-from symphony_doctor.safety.gate import Consent
+from symphony_doctor.safety.gate import AcceptedRisks
 from symphony_doctor.testing import healthy
 from symphony_doctor.workflows import remove_node, remove_node_steps
 from symphony_doctor.workflows.remove_node_state import RemovalFacts, RemovalState
@@ -20,7 +20,7 @@ def removal_of_node3(folder, *confirmed):
     diagnosis = (NO_FINDINGS, healthy())
     session = FakeSession(folder, diagnosis, lambda: diagnosis)
     session.options = replace(session.options, confirmed=frozenset(confirmed))
-    removal = remove_node.NodeRemoval("node3", session, Consent())
+    removal = remove_node.NodeRemoval("node3", session, AcceptedRisks())
     removal._state = RemovalState("node3", session)
     return removal
 
@@ -54,7 +54,7 @@ def record_again(folder, monkeypatch, durable_names):
     state = removal_of_node3(folder)._state
     state.removal = plan()
     state.replan = AsyncMock(return_value=plan())
-    state.kept_records = lambda: ("old",)
+    state.load_stream_records = lambda: ("old",)
     asyncio.run(remove_node_steps.RecordStreams(state).apply(SimpleNamespace(session=state.session)))
     return state.stream_records
 
@@ -81,6 +81,6 @@ def test_the_removal_that_an_earlier_release_has_begun_is_continued(tmp_path):
             True,
             RemovalFacts("kept/1", ("node3:6222",), is_emptied=True),
         )
-        assert RestartNode("node2", continued.record, Consent()).has_stopped(healthy())
+        assert RestartNode("node2", continued.record, AcceptedRisks()).has_stopped(healthy())
     continued.record.finish()
     assert not removal_of_node3(tmp_path)._state.is_continued

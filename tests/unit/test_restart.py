@@ -11,9 +11,9 @@ from msgspec.structs import replace
 
 from symphony_doctor.changes.repair_access import repair_access_of
 from symphony_doctor.changes.repair_options import RepairOptions
-from symphony_doctor.changes.session import Change
-from symphony_doctor.legacy.commands import typed, with_procedure
-from symphony_doctor.model.action import Action, Step
+from symphony_doctor.changes.session import ConfirmedChange
+from symphony_doctor.legacy.commands import to_typed_steps, with_procedure
+from symphony_doctor.model.action import Action, ActionStep
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Command, Operation
 from symphony_doctor.model.evidence import Missing, Reason, Seen
@@ -27,18 +27,18 @@ from symphony_doctor.safety.gate import Gate
 from symphony_doctor.safety.prediction import Prediction
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.request import Request
-from symphony_doctor.steps.render import Renderer
+from symphony_doctor.steps.render import RemedyRenderer
 from symphony_doctor.testing import healthy
 from symphony_doctor.workflows.fix.planner import Planner
 from symphony_doctor.workflows.fix.repair import diagnose_and_repair
-from symphony_doctor.workflows.fix.restarts import Restarts, due
+from symphony_doctor.workflows.fix.restarts import Restarts, due_restarts
 from symphony_doctor.workflows.sessions import open_session
-from tests.support.sessions import NO_FINDINGS, FakeSession, obstacle, run_steps, without
+from tests.support.sessions import NO_FINDINGS, FakeSession, refusal, run_steps, without
 
 START = Command(("sudo", "systemctl", "start", "symphony"), "node2", operation=Operation.START)
 RESTART = Command(("sudo", "systemctl", "restart", "symphony"), "node1", operation=Operation.RESTART)
 LOG = Command(("sudo", "journalctl", "-u", "symphony"), "node2")
-EDITING = Step("x", (), "t", "w", (), Risk.SAFE)
+EDITING = ActionStep("x", (), "t", "w", (), Risk.SAFE)
 EDIT = Command(("nats", "stream", "edit", "S"))
 
 
@@ -54,37 +54,37 @@ def report(*remedies: tuple[Command, ...]) -> Report:
 
 def restart_nodes(session: FakeSession, confirmed: list[PlannedRestart], ignored: Collection[str] = ()) -> set[str]:
     restarts = Restarts(session, confirmed, ignored=ignored)
-    asyncio.run(run_steps(Change(session), restarts.steps(())))
+    asyncio.run(run_steps(ConfirmedChange(session), restarts.steps(())))
     return restarts.restarted
 
 
 def test_nodes_that_are_down_come_first() -> None:
-    assert list(due(report((RESTART,), (START, LOG)), ()).items()) == [
+    assert list(due_restarts(report((RESTART,), (START, LOG)), ()).items()) == [
         ("node2", Operation.START),
         ("node1", Operation.RESTART),
     ]
 
 
 def test_a_restart_that_is_part_of_more_is_not_taken_out_of_it() -> None:
-    assert due(report((EDIT, RESTART)), ()) == {}
+    assert due_restarts(report((EDIT, RESTART)), ()) == {}
 
 
 def test_a_restart_that_follows_a_look_is_for_people() -> None:
     """They install a new certificate in between, for example."""
-    assert due(report((Command(("grep", "-n", "cert_file", "nats.config"), "node1"), RESTART)), ()) == {}
+    assert due_restarts(report((Command(("grep", "-n", "cert_file", "nats.config"), "node1"), RESTART)), ()) == {}
 
 
 def test_a_restart_that_did_not_help_is_not_repeated() -> None:
     found = report((RESTART,), (START,))
-    assert due(found, (), {("XX001-0", "node1")}) == {"node2": Operation.START}
+    assert due_restarts(found, (), {("XX001-0", "node1")}) == {"node2": Operation.START}
 
 
 def test_no_second_node_is_restarted_while_one_is_down() -> None:
     cluster = healthy(3)
-    assert obstacle(Gate(cluster), "node1", Operation.RESTART) == ""
+    assert refusal(Gate(cluster), "node1", Operation.RESTART) == ""
     down = [replace(node, running=Seen(replace(node.running.get(), up=False), "")) for node in cluster.nodes[2:]]
     weak = replace(cluster, nodes=(*cluster.nodes[:2], *down))
-    assert "Quorum" in obstacle(Gate(weak), "node1", Operation.RESTART)
+    assert "Quorum" in refusal(Gate(weak), "node1", Operation.RESTART)
 
 
 @pytest.mark.parametrize("kind", ["persistentVolumeClaim", "emptyDir", ""])
@@ -98,15 +98,15 @@ def test_no_pod_is_deleted_with_its_data(kind: str) -> None:
         cluster, nodes=(replace(first, pod=Seen(pod, ""), directory="k8s://prod/node1/opt"), *cluster.nodes[1:])
     )
     is_safe = kind == "persistentVolumeClaim"
-    assert (obstacle(Gate(changed), first.name, Operation.RESTART) == "") == is_safe
-    (command,) = Renderer(changed).commands(typed((RESTART,)))
+    assert (refusal(Gate(changed), first.name, Operation.RESTART) == "") == is_safe
+    (command,) = RemedyRenderer(changed).commands(to_typed_steps((RESTART,)))
     assert isinstance(command, Command)
     assert (command.arguments, not command.withheld) == (("kubectl", "-n", "prod", "delete", "pod", "node1"), is_safe)
 
 
 def test_a_rehearsal_lists_the_restarts_in_their_order_with_the_commands_and_the_obstacles() -> None:
     """Those of files that steps change are among them, and those of findings that steps repair are not."""
-    step = Step("x", (), "t", "w", (), Risk.SAFE, afterwards=(RESTART,), waits=True)
+    step = ActionStep("x", (), "t", "w", (), Risk.SAFE, afterwards=(RESTART,), waits=True)
     actions = {"x": Action("x", "", lambda given, _: (step if given else EDITING,), None, needs_quorum=False)}
     found = report((replace(RESTART, node="node2"),), (START,), (replace(RESTART, node="node3"),), ())
     repaired, *others, edited = found.findings
@@ -119,13 +119,13 @@ def test_a_rehearsal_lists_the_restarts_in_their_order_with_the_commands_and_the
         planner = Planner(cluster, request, RepairOptions(restart=True), actions, {})
         return planner.plan("p", replace(found, findings=findings), frozenset(Permit), restarting=findings).restarts
 
-    assert [(each.node, each.command, each.obstacle) for each in restarts(healthy(), repaired, *others, edited)] == [
+    assert [(each.node, each.command, each.refusal) for each in restarts(healthy(), repaired, *others, edited)] == [
         ("node2", "own start", ""),
         ("node1", "systemctl restart symphony", ""),
         ("node3", "", ""),
     ]
     (restart,) = restarts(without(healthy(), "node3"), edited)
-    assert "Quorum" in restart.obstacle
+    assert "Quorum" in restart.refusal
 
 
 @pytest.mark.parametrize("agreed", [True, False])
@@ -201,11 +201,11 @@ def test_a_node_without_routes_is_restarted_though_it_has_single_copies() -> Non
     assert single.state is not None
     config = replace(single.config, num_replicas=1)
     single = replace(single, config=config, state=replace(single.state, leader="node2", replicas=()))
-    assert "1 stream would be unavailable" in obstacle(
+    assert "1 stream would be unavailable" in refusal(
         Gate(replace(cluster, streams=(single,))), "node2", Operation.RESTART
     )
-    assert obstacle(Gate(replace(apart, streams=(single,))), "node2", Operation.RESTART) == ""
-    assert "at risk" in Prediction(apart).obstacle(needs_quorum=True)
+    assert refusal(Gate(replace(apart, streams=(single,))), "node2", Operation.RESTART) == ""
+    assert "at risk" in Prediction(apart).refusal(needs_quorum=True)
 
 
 def test_a_node_under_the_name_of_another_one_is_restarted_though_consumers_miss_it() -> None:
@@ -221,7 +221,7 @@ def test_a_node_under_the_name_of_another_one_is_restarted_though_consumers_miss
     ]
     twice = replace(cluster, nodes=tuple(nodes))
     assert absent_members(twice) == {"node2"}
-    assert obstacle(Gate(twice), "node2", Operation.RESTART) == ""
+    assert refusal(Gate(twice), "node2", Operation.RESTART) == ""
 
 
 @pytest.mark.parametrize(

@@ -11,11 +11,11 @@ import pytest
 from msgspec.structs import replace
 
 from symphony_doctor.changes.journal import Journal
-from symphony_doctor.changes.leaders import Lead, Moved, leads_of, meta_leader
+from symphony_doctor.changes.leaders import LeaderMoveCounts, LedGroup, leads_of, meta_leader
 from symphony_doctor.changes.restarter import Restarter, in_order
 from symphony_doctor.changes.runner.node_steps import RestartNode, await_new_accounts, missing_accounts
-from symphony_doctor.changes.runner.record import RESUMABLE_SECONDS, Job, PlanRecord, open_record
-from symphony_doctor.changes.session import Change
+from symphony_doctor.changes.runner.record import RESUMABLE_SECONDS, PlanJob, PlanRecord, open_record
+from symphony_doctor.changes.session import ConfirmedChange
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Operation
 from symphony_doctor.model.evidence import Missing, Reason, Seen
@@ -23,8 +23,8 @@ from symphony_doctor.model.finding import Finding, Severity, Subject
 from symphony_doctor.model.report import ReportedFinding
 from symphony_doctor.model.server import Health
 from symphony_doctor.operations.shell import NodeFailed, NodeShell
-from symphony_doctor.safety.gate import Consent, Gate, Ground
-from symphony_doctor.safety.recovery import is_reporting, lagging, losses
+from symphony_doctor.safety.gate import AcceptedRisks, Gate, RefusalKind
+from symphony_doctor.safety.recovery import is_reporting, lagging_streams_of, losses
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.testing import changed, healthy
 from symphony_doctor.testing.parts import USER
@@ -33,13 +33,13 @@ from tests.support.virtual_time import run
 
 from .held_streams import NODES, after, cache, holding, stream
 
-EVERYTHING = Consent(pauses=True, unknown=True, losses=frozenset(NODES))
+EVERYTHING = AcceptedRisks(pauses=True, unknown=True, losses=frozenset(NODES))
 
 
-def left(cluster: Cluster, name: str, consent: Consent) -> set[Ground]:
+def left(cluster: Cluster, name: str, accepted_risks: AcceptedRisks) -> set[RefusalKind]:
     gate = Gate(cluster)
-    found = gate.objections((name,), Operation.RESTART)
-    return {each.ground for each in found if not consent.covers(each, gate.stopping((name,)))}
+    found = gate.gate_refusals((name,), Operation.RESTART)
+    return {each.ground for each in found if not accepted_risks.covers(each, gate.stopping((name,)))}
 
 
 def shell(folder: Path, name: str = "node1") -> NodeShell:
@@ -48,19 +48,22 @@ def shell(folder: Path, name: str = "node1") -> NodeShell:
 
 def test_each_cost_needs_its_own_consent() -> None:
     cluster = holding(healthy(), stream("CACHE", ("node2",), 1, 9, storage="memory"))
-    assert left(cluster, "node2", Consent(unknown=True)) == {Ground.MEMORY, Ground.SINGLE_COPY}
-    assert left(cluster, "node2", Consent(pauses=True, losses=frozenset({"node1"}))) == {Ground.MEMORY}
-    assert left(cluster, "node2", Consent(pauses=True, losses=frozenset({"node2"}))) == set()
+    assert left(cluster, "node2", AcceptedRisks(unknown=True)) == {RefusalKind.MEMORY, RefusalKind.SINGLE_COPY}
+    assert left(cluster, "node2", AcceptedRisks(pauses=True, losses=frozenset({"node1"}))) == {RefusalKind.MEMORY}
+    assert left(cluster, "node2", AcceptedRisks(pauses=True, losses=frozenset({"node2"}))) == set()
 
 
 def test_a_stream_with_two_replicas_may_pause() -> None:
     cluster = holding(healthy(), stream("PAIR", ("node1", "node2"), 1, 9))
-    assert (left(cluster, "node2", Consent()), left(cluster, "node2", EVERYTHING)) == ({Ground.REPLICAS}, set())
+    assert (left(cluster, "node2", AcceptedRisks()), left(cluster, "node2", EVERYTHING)) == (
+        {RefusalKind.REPLICAS},
+        set(),
+    )
 
 
 def test_no_consent_covers_the_quorum_or_a_replica_that_is_behind() -> None:
-    assert Ground.QUORUM in left(without(healthy(), "node3"), "node2", EVERYTHING)
-    assert left(after(cache(1500, node2=300), cache(1600, node2=900)), "node3", EVERYTHING) == {Ground.REPLICAS}
+    assert RefusalKind.QUORUM in left(without(healthy(), "node3"), "node2", EVERYTHING)
+    assert left(after(cache(1500, node2=300), cache(1600, node2=900)), "node3", EVERYTHING) == {RefusalKind.REPLICAS}
 
 
 def test_nodes_that_are_down_come_first_and_the_meta_leader_last() -> None:
@@ -82,11 +85,13 @@ def test_a_leader_does_not_move_while_a_follower_lacks_messages() -> None:
 
 def test_a_replica_that_its_leader_calls_current_is_awaited_until_it_has_the_messages(tmp_path) -> None:
     before = cache(1500)
-    assert lagging(before, after(cache(1500, node2=300), cache(1600, node2=900)), "node2") == {(USER, "CACHE"): 600}
+    assert lagging_streams_of(before, after(cache(1500, node2=300), cache(1600, node2=900)), "node2") == {
+        (USER, "CACHE"): 600
+    }
     samples = [cache(1600, node2=300), cache(1700, node2=1650), cache(1800)]
 
     session = FakeSession(tmp_path, look=lambda: (NO_FINDINGS, samples.pop(0)))
-    assert run(Restarter(Change(session), Consent()).recover("node2", (NO_FINDINGS, before)))
+    assert run(Restarter(ConfirmedChange(session), AcceptedRisks()).recover("node2", (NO_FINDINGS, before)))
     # the second sample has all that the first one had
     assert (session.said, len(samples)) == ([], 1)
 
@@ -109,11 +114,11 @@ def test_a_stream_that_lost_messages_is_noticed(first: int, last: int, storage: 
 
 
 def record(folder: Path, command: str = "up", *, later: float = 0.0, identity: str = "A") -> PlanRecord:
-    return open_record(Journal(folder, lambda _: ()), Job.of(identity, NODES, command), now=time.time() + later)
+    return open_record(Journal(folder, lambda _: ()), PlanJob.of(identity, NODES, command), now=time.time() + later)
 
 
 def restart_of(name: str) -> RestartNode:
-    return RestartNode(name, None, Consent())
+    return RestartNode(name, None, AcceptedRisks())
 
 
 def test_only_the_same_recent_and_unfinished_restart_is_continued(tmp_path: Path) -> None:
@@ -160,23 +165,23 @@ def test_a_stalled_replica_gets_a_new_leader_once(tmp_path, monkeypatch: pytest.
     problem = f"JetStream stream '{USER} > CACHE' is not current: group node unhealthy"
     stalled = changed(cache(1500, node2=300), "node2", health=Seen(Health(ok=False, problems=(problem,)), "HEALTHZ"))
     samples = [stalled, stalled, cache(1500)]
-    moves = list[Lead]()
+    moves = list[LedGroup]()
 
-    async def mover(_keys, _: Cluster, leads: Sequence[Lead]) -> Moved:
+    async def mover(_keys, _: Cluster, leads: Sequence[LedGroup]) -> LeaderMoveCounts:
         moves.extend(leads)
-        return Moved(moved=len(leads))
+        return LeaderMoveCounts(moved=len(leads))
 
     monkeypatch.setattr("symphony_doctor.changes.restarter.move_leaders", mover)
     session = FakeSession(tmp_path, look=lambda: (NO_FINDINGS, samples.pop(0)))
-    assert run(Restarter(Change(session), Consent()).recover("node2", (NO_FINDINGS, cache(1500))))
-    assert moves == [Lead("node1", USER, ("node3",), "CACHE")]
+    assert run(Restarter(ConfirmedChange(session), AcceptedRisks()).recover("node2", (NO_FINDINGS, cache(1500))))
+    assert moves == [LedGroup("node1", USER, ("node3",), "CACHE")]
 
 
 def test_the_gate_asks_again_if_a_server_fails_to_respond_once(tmp_path) -> None:
     session = FakeSession(tmp_path)
     blind = session.remember(changed(healthy(), "node2", jetstream=Missing.of(Reason.NO_CREDENTIALS)))
-    assert left(blind, "node2", Consent()) == {Ground.UNKNOWN}
-    assert run(session.objections(["node2"], Operation.RESTART, Consent())) == ()
+    assert left(blind, "node2", AcceptedRisks()) == {RefusalKind.UNKNOWN}
+    assert run(session.gate_refusals(["node2"], Operation.RESTART, AcceptedRisks())) == ()
 
 
 @pytest.mark.parametrize("is_new", [True, False])

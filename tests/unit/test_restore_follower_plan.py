@@ -9,12 +9,12 @@ import pytest
 from msgspec.structs import replace
 
 from symphony_doctor.backup.restore.follower_plan import whole_plan
-from symphony_doctor.backup.restore.history import History
+from symphony_doctor.backup.restore.history import RestoreHistory
 from symphony_doctor.backup.restore.origins import OriginIndex
-from symphony_doctor.backup.restore.plan import RestoreAction, RestorePlan, Selection, Situation
+from symphony_doctor.backup.restore.plan import RestoreAction, RestorePlan, RestoreSelection, RestoreSituation
 from symphony_doctor.backup.restore.sources import with_equivalent_filters
-from symphony_doctor.changes.session import Outdated
-from symphony_doctor.formats.backup_manifest import Manifest, SavedAccount
+from symphony_doctor.changes.session import ClusterChanged
+from symphony_doctor.formats.backup_manifest import BackupManifest, SavedAccount
 from symphony_doctor.jetstream.server_reports import ConsumerRecord, StreamRecord
 from symphony_doctor.testing import USER, healthy
 from symphony_doctor.testing.parts import SYMPHONY
@@ -50,21 +50,21 @@ def plan_of(*mirrors: StreamRecord, confirmed: str = "", locked: str = "") -> Re
     """Return the plan for a system bucket that was deleted at sequence 20, and saved at 10."""
     now = datetime.now(UTC)
     streams = (saved_stream(SHARES, 10, account=SYMPHONY),)
-    manifest = Manifest(
+    manifest = BackupManifest(
         started_at=now, finished_at=now, accounts=(SavedAccount(SYMPHONY, "symphony"),), streams=streams
     )
     live = {each.key: each for each in mirrors}
-    situation = Situation(
+    situation = RestoreSituation(
         manifest,
         {},
         healthy(),
         live,
-        History(),
+        RestoreHistory(),
         frozenset(),
         lambda key, _: "No login" if key == locked else "",
         index=INDEX,
     )
-    return whole_plan(situation, Selection(confirmed=frozenset({confirmed})))
+    return whole_plan(situation, RestoreSelection(confirmed=frozenset({confirmed})))
 
 
 def actions(plan: RestorePlan) -> dict[str, RestoreAction]:
@@ -107,7 +107,7 @@ def test_a_view_that_advances_after_the_confirmation_is_saved_but_a_new_view_out
     advanced = plan_of(mirror("A"), replace(mirror("B"), last=21))
     assert actions(advanced)["B"] is RestoreAction.REPLACE
     _require_within_confirmed(confirmed, advanced, None)
-    with pytest.raises(Outdated, match="C was changed"):
+    with pytest.raises(ClusterChanged, match="C was changed"):
         _require_within_confirmed(confirmed, plan_of(mirror("A"), mirror("B"), mirror("C")), None)
 
 

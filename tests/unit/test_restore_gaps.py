@@ -10,9 +10,16 @@ import pytest
 from msgspec.structs import replace
 
 from symphony_doctor.backup.restore.gaps import lacks_messages, with_other_copies
-from symphony_doctor.backup.restore.history import History
-from symphony_doctor.backup.restore.plan import RECREATED, RestoreAction, RestorePlan, Selection, Situation, make_plan
-from symphony_doctor.backup.restore.text import plan_lines, retyped
+from symphony_doctor.backup.restore.history import RestoreHistory
+from symphony_doctor.backup.restore.plan import (
+    RECREATED,
+    RestoreAction,
+    RestorePlan,
+    RestoreSelection,
+    RestoreSituation,
+    make_plan,
+)
+from symphony_doctor.backup.restore.text import plan_lines, rewrite_command
 from symphony_doctor.formats.backup_manifest import Omission, SavedAccount, SavedConsumer, SavedStream
 from symphony_doctor.jetstream.server_reports import ConsumerRecord, StreamRecord
 from symphony_doctor.model.policy import SYSTEM_BUCKETS
@@ -40,12 +47,14 @@ def live(saved: SavedStream, messages: int = 10, first: int = 1, last: int = 10,
     return StreamRecord(*saved.key, saved.config, messages, first, last, **fields)
 
 
-def plan_of(backup: Backup, *streams: StreamRecord, history: History | None = None, **options: Any) -> RestorePlan:
+def plan_of(
+    backup: Backup, *streams: StreamRecord, history: RestoreHistory | None = None, **options: Any
+) -> RestorePlan:
     found = {each.key: each for each in streams}
-    selection = Selection(**options)
+    selection = RestoreSelection(**options)
     lacks = {it.key: lacks_messages(backup, it, found[it.key]) for it in backup.manifest.streams if it.key in found}
-    situation = Situation(
-        backup.manifest, {}, healthy(), found, history or History(), frozenset(), lambda *_: "", lacks_data=lacks
+    situation = RestoreSituation(
+        backup.manifest, {}, healthy(), found, history or RestoreHistory(), frozenset(), lambda *_: "", lacks_data=lacks
     )
     return with_other_copies(backup, make_plan(situation, selection), situation, selection)
 
@@ -85,7 +94,7 @@ def test_a_loss_is_told_from_retention(
 ) -> None:
     backup = save(tmp_path, 2, saved := stream(name, **config))
     existing = live(saved, *state, created=LATER if is_restored else CREATED)
-    plan = plan_of(backup, existing, history=History({saved.key: LATER} if is_restored else {}))
+    plan = plan_of(backup, existing, history=RestoreHistory({saved.key: LATER} if is_restored else {}))
     text = screen(backup, plan)
     assert (plan.changes, plan.is_complete, "Only counts" in text) == (False, not lacks, lacks is None)
     assert ("backup diff" in text) == (lacks is None and saved.is_bucket)
@@ -146,13 +155,13 @@ def test_one_word_replaces_only_the_buckets_of_a_new_cluster(tmp_path: Path) -> 
 
 def test_an_offer_keeps_the_access_and_drops_the_consent(tmp_path: Path) -> None:
     typed = f"--debug backup restore --at=2d --ssh {tmp_path}/ --stream S --yes-destructive S --creds c".split()
-    command = retyped(typed, save(tmp_path, 2), Path("/a b"))
+    command = rewrite_command(typed, save(tmp_path, 2), Path("/a b"))
     assert command == "symphony-doctor backup restore '/a b' --ssh --stream S --creds c"
 
 
 def test_an_offer_keeps_an_account_with_the_name_of_the_directory(tmp_path: Path) -> None:
     backup = replace(save(tmp_path, 2), folder=Path("symphony/20200101T000000Z"))
-    command = retyped(("backup", "restore", "--account", "symphony", "symphony"), backup, Path("other"))
+    command = rewrite_command(("backup", "restore", "--account", "symphony", "symphony"), backup, Path("other"))
     assert command == "symphony-doctor backup restore other --account symphony"
 
 

@@ -10,9 +10,9 @@ import pytest
 from symphony_doctor.backup.restore.capacity import fit_streams
 from symphony_doctor.backup.restore.nodes import target_path
 from symphony_doctor.backup.restore.origins import OriginIndex, in_waves
-from symphony_doctor.backup.restore.plan import Selection, select
+from symphony_doctor.backup.restore.plan import RestoreSelection, select
 from symphony_doctor.errors import UsageError
-from symphony_doctor.formats.backup_manifest import Manifest, SavedAccount, SavedConsumer, SavedNode, SavedStream
+from symphony_doctor.formats.backup_manifest import BackupManifest, SavedAccount, SavedConsumer, SavedNode, SavedStream
 from symphony_doctor.jetstream.closing import for_replacement, for_restore, is_replacing, reopened, restoring
 from symphony_doctor.model.identity import Tier
 from symphony_doctor.safety.room import AccountRoom, NodeRoom, Room, Space
@@ -96,8 +96,8 @@ def test_a_closed_stream_has_none_of_its_subjects_and_gets_them_back() -> None:
 def test_a_stream_of_several_accounts_needs_its_account() -> None:
     accounts = (SavedAccount("A", "alice"), SavedAccount("B", "bob"))
     streams = (stream("S"), stream("S", account="B"))
-    manifest = Manifest(started_at=NOW, finished_at=NOW, accounts=accounts, streams=streams)
+    manifest = BackupManifest(started_at=NOW, finished_at=NOW, accounts=accounts, streams=streams)
     with pytest.raises(UsageError, match="2 accounts have a stream S"):
-        select(manifest, Selection(streams=("S",)))
+        select(manifest, RestoreSelection(streams=("S",)))
     for name in ("bob", "B"):
-        assert select(manifest, Selection((name,), ("S",))) == (["B"], [streams[1]])
+        assert select(manifest, RestoreSelection((name,), ("S",))) == (["B"], [streams[1]])

@@ -40,7 +40,7 @@ def test_a_source_gets_a_start_if_a_rejected_stream_can_have_moved_it_back(
     monkeypatch.setattr(restore_following, "remove_starts", AsyncMock())
 
     async def scenario() -> None:
-        following = restore_following.Following(MagicMock(), plan, clients, MagicMock(), MagicMock())
+        following = restore_following.FollowerHandler(MagicMock(), plan, clients, MagicMock(), MagicMock())
         await following.prepare()
         await following.move_sources(wanted)
         await following.move_sources(replaced if is_put_back else wanted, MagicMock(last_seq=5))

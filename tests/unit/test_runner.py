@@ -7,15 +7,15 @@ import pytest
 from msgspec.structs import replace
 
 from symphony_doctor.changes.runner.checklist import Checklist
-from symphony_doctor.changes.runner.record import Job, open_record
+from symphony_doctor.changes.runner.record import PlanJob, open_record
 from symphony_doctor.changes.runner.runner import PlanFailed, Runner, ServiceLost
-from symphony_doctor.changes.runner.step import ChangeStep, StepResult, Undoing
-from symphony_doctor.changes.session import Change
+from symphony_doctor.changes.runner.step import ChangeStep, ChecklistLine, RollbackLine
+from symphony_doctor.changes.session import ConfirmedChange
 from symphony_doctor.model.action import RepairFailed
 from symphony_doctor.model.evidence import Missing, Reason
 from symphony_doctor.operations.shell import NodeShell
 from symphony_doctor.safety.client_service import failed_nodes, lost_writes
-from symphony_doctor.safety.gate import Consent, Gate, Ground, Objection
+from symphony_doctor.safety.gate import AcceptedRisks, Gate, GateRefusal, RefusalKind
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.testing import changed, healthy
 from tests.support.sessions import NO_FINDINGS, FakeSession, without
@@ -46,9 +46,9 @@ class Nodes:
         return NO_FINDINGS, cluster
 
     def run(self, *steps):
-        record = open_record(self.session.journal, Job.of("cluster", "test"))
+        record = open_record(self.session.journal, PlanJob.of("cluster", "test"))
         runner = Runner(self.session, Checklist(self.session.dialogue), record)
-        asyncio.run(runner.run_plan(Change(self.session), steps))
+        asyncio.run(runner.run_plan(ConfirmedChange(self.session), steps))
 
 
 class Step(ChangeStep):
@@ -66,11 +66,11 @@ class Step(ChangeStep):
 
     async def undo(self, _change, setback):
         self.setbacks.append(setback)
-        return [Undoing(f"undone: {self.title}")]
+        return [RollbackLine(f"undone: {self.title}")]
 
 
 async def stop_node2(change):
-    await change.stop([change.session.shells["node2"]], Consent())
+    await change.stop([change.session.shells["node2"]], AcceptedRisks())
     await change.session.observe()
 
 
@@ -98,12 +98,12 @@ def test_after_a_failure_the_steps_are_undone_and_the_stopped_node_runs_again(tm
         ["no room", "Going back:", "undone: Copy", "undone: Stop", "started again: node2"],
         [],
     )
-    assert open_record(nodes.session.journal, Job.of("cluster", "test")).phase_of(Step("Never")) == "planned"
+    assert open_record(nodes.session.journal, PlanJob.of("cluster", "test")).phase_of(Step("Never")) == "planned"
 
 
 def test_a_node_stays_stopped_if_the_gate_predicts_a_loss(tmp_path, monkeypatch):
-    loss = Objection(Ground.NEXT_START, "Its start would delete ORDERS")
-    monkeypatch.setattr(Gate, "_objections_to_start", lambda *_: [loss])
+    loss = GateRefusal(RefusalKind.NEXT_START, "Its start would delete ORDERS")
+    monkeypatch.setattr(Gate, "_refusals_of_start", lambda *_: [loss])
     nodes = Nodes(tmp_path)
     with pytest.raises(PlanFailed) as failure:
         nodes.run(Step("Stop", stop_node2), Step("Copy", fail))
@@ -160,7 +160,7 @@ def test_only_a_step_that_has_ended_gets_a_new_number_in_a_later_plan(tmp_path):
     checklist = Checklist(FakeSession(tmp_path, (NO_FINDINGS, healthy())).dialogue)
     ended = ("restart", "node1")
     waiting = ("restart", "node2")
-    checklist.tick(StepResult((ended,), "Restart node1"))
+    checklist.tick(ChecklistLine((ended,), "Restart node1"))
     checklist.number(waiting)
     checklist.repeat(ended, waiting)
     assert (checklist.number(waiting), checklist.number(ended)) == (2, 3)

@@ -13,8 +13,8 @@ from msgspec.structs import replace
 from symphony_doctor.backup import obstacles
 from symphony_doctor.backup.shortfall import has_expired, require_messages
 from symphony_doctor.backup.stream_copy import write_file
-from symphony_doctor.formats.backup_manifest import Manifest, SavedConsumer, SavedStream
-from symphony_doctor.formats.nats.api_responses import State, StreamInfo
+from symphony_doctor.formats.backup_manifest import BackupManifest, SavedConsumer, SavedStream
+from symphony_doctor.formats.nats.api_responses import StreamContents, StreamInfo
 from symphony_doctor.formats.nats.stream_archive import (
     END,
     ENTRIES,
@@ -44,11 +44,13 @@ def backup_of(folder, config, header=b"a: b", **fields):
     meta = write_file(folder, META, json.dumps({"state": {"first_ts": str(NOW - timedelta(seconds=50))}}).encode())
     saved = SavedStream("A", "S", {"retention": "limits", **config}, 5, 280, 1, 5, NOW, meta=meta, archive=archive)
     saved = replace(saved, **{"fingerprint": "x", **fields})
-    return Backup(folder, Manifest(started_at=NOW, finished_at=NOW, streams=(saved,), limits={"max_payload": 100}))
+    return Backup(
+        folder, BackupManifest(started_at=NOW, finished_at=NOW, streams=(saved,), limits={"max_payload": 100})
+    )
 
 
 def compare(backup, messages, last=5):
-    loaded = StreamInfo(State(messages, 56 * messages, last + 1 - messages, last), NOW.isoformat())
+    loaded = StreamInfo(StreamContents(messages, 56 * messages, last + 1 - messages, last), NOW.isoformat())
     return asyncio.run(require_messages(backup.manifest.streams[0], backup, loaded))
 
 

@@ -15,10 +15,10 @@ from symphony_doctor.cli import exit_status
 from symphony_doctor.cli.main import cli
 from symphony_doctor.model.claims import ClaimKind
 from symphony_doctor.model.finding import Remedy
-from symphony_doctor.model.plan import Permit, Verdict
+from symphony_doctor.model.plan import Permit, StepVerdict
 from symphony_doctor.model.server_versions import TESTED_SERIES
 from symphony_doctor.model.steps import RemedyStep
-from symphony_doctor.model.timeline import Scope
+from symphony_doctor.model.timeline import OutageScope
 from symphony_doctor.reports import FORMATS, prometheus, removal, stopping
 from symphony_doctor.reports.nagios import PluginStatus
 from symphony_doctor.why import report as why_report
@@ -84,7 +84,7 @@ def test_the_codes_in_the_text_are_those_of_checks() -> None:
 
 
 def test_the_results_of_a_step() -> None:
-    assert sorted(column("repairs.md", "Read the result")) == sorted(Verdict)
+    assert sorted(column("repairs.md", "Read the result")) == sorted(StepVerdict)
 
 
 def test_the_options_for_a_script_include_every_permit() -> None:
@@ -127,8 +127,12 @@ def test_the_json_keys_of_ok_to_stop() -> None:
 
 def test_the_json_of_restart_and_remove_node() -> None:
     documented = code_words(section("reference/maintenance.md", "Exit status and JSON"))
-    assert {*restart.State, *restart.Result.__struct_fields__, *restart.NodeResult.__struct_fields__} <= documented
-    assert set(removal.Status) <= documented
+    assert {
+        *restart.NodeRestartState,
+        *restart.RollingRestartResult.__struct_fields__,
+        *restart.NodeResult.__struct_fields__,
+    } <= documented
+    assert set(removal.RemovalStatus) <= documented
 
 
 def test_the_claims_of_a_finding() -> None:
@@ -136,7 +140,7 @@ def test_the_claims_of_a_finding() -> None:
 
 
 def test_the_effects_in_a_timeline() -> None:
-    assert code_words(*column("timeline.md", "Effects")) == set(Scope)
+    assert code_words(*column("timeline.md", "Effects")) == set(OutageScope)
 
 
 def test_the_labels_of_the_parts_of_a_remedy() -> None:

@@ -78,11 +78,11 @@ def test_a_wait_is_one_row_that_counts_and_makes_room_for_messages(monkeypatch):
 
     async def recover():
         async with dialogue.waiting("for node2") as wait:
-            wait.obstacle = PROSE
+            wait.blocker = PROSE
             await asyncio.sleep(20.5)
             assert len(terminal.rows) == 1
-            dialogue.tell("node2: moved 2 leaders")
-            wait.obstacle = "it is down"
+            dialogue.notify("node2: moved 2 leaders")
+            wait.blocker = "it is down"
             await asyncio.sleep(100)
             assert terminal.rows == ["node2: moved 2 leaders", "Waiting 120 s for node2: it is down"]
 
@@ -95,8 +95,8 @@ def test_a_log_gets_another_line_only_for_another_reason():
 
     async def recover():
         async with Dialogue(Secrets(bytes(16)), out=lines.append).waiting("for node2") as wait:
-            for obstacle in ("it is down", "it loads its streams"):
-                wait.obstacle = obstacle
+            for blocker in ("it is down", "it loads its streams"):
+                wait.blocker = blocker
                 await asyncio.sleep(300)
 
     run(recover())

@@ -18,19 +18,19 @@ from msgspec.structs import replace
 from symphony_doctor.changes.journal import Journal
 from symphony_doctor.changes.restarter import RestartFailed
 from symphony_doctor.changes.runner.record import RESUMABLE_SECONDS
-from symphony_doctor.changes.unfinished_work import Work, WorkFile, abandoned_work, identity_of
+from symphony_doctor.changes.unfinished_work import PlannedWork, WorkFile, abandoned_work, identity_of
 from symphony_doctor.errors import LockedError
 from symphony_doctor.model.action import PROCEDURE
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import NOT_ASKED, Seen
 from symphony_doctor.model.finding import Finding, Remedy, Severity, Subject
 from symphony_doctor.model.jetstream import Store
-from symphony_doctor.model.report import CheckResult, Report, ReportedFinding, Status
+from symphony_doctor.model.report import CheckResult, CheckStatus, Report, ReportedFinding
 from symphony_doctor.model.steps import Start
 from symphony_doctor.operations.shell import NodeShell
 from symphony_doctor.reports import FORMATS
 from symphony_doctor.reports.json_v1 import schema, to_json
-from symphony_doctor.safety.gate import Consent
+from symphony_doctor.safety.gate import AcceptedRisks
 from symphony_doctor.safety.recovery import server_id
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.testing import NOW, changed, healthy, log
@@ -41,7 +41,7 @@ from symphony_doctor.workflows.unfinished import with_unfinished
 from tests.support.sessions import NO_FINDINGS, FakeSession, without
 
 CLUSTER = healthy()
-RESTART = Work(
+RESTART = PlannedWork(
     command="restart",
     identity=identity_of(CLUSTER),
     at=NOW - 60,
@@ -49,7 +49,7 @@ RESTART = Work(
     servers={"node1": "a former server", "node2": server_id(CLUSTER, "node2"), "node3": server_id(CLUSTER, "node3")},
     nodes=("node1", "node2", "node3"),
 )
-FIX = Work(
+FIX = PlannedWork(
     command="fix",
     identity=identity_of(CLUSTER),
     at=NOW - 60,
@@ -70,7 +70,7 @@ def work_file(directory: Path) -> WorkFile:
     return WorkFile(Journal(directory, lambda _: ()), pytest.fail)
 
 
-def abandon(directory: Path, work: Work) -> None:
+def abandon(directory: Path, work: PlannedWork) -> None:
     with pytest.raises(asyncio.CancelledError), work_file(directory) as file:  # noqa: PT012 - the context is tested
         file.write(work)
         raise asyncio.CancelledError
@@ -154,7 +154,7 @@ def test_a_repair_is_continued_with_what_is_left_of_it(tmp_path: Path) -> None:
     assert notices(tmp_path)[0][1] == "symphony-doctor restart node2 --allow-pause --ssh"
     assert notices(tmp_path, down_since(NOW - 900)) == [("node2 is still down", f"{fix} --select QU --restart")]
     assert notices(tmp_path, restarted(CLUSTER, "node2")) == []
-    skipped = replace(NO_FINDINGS, results=(CheckResult("CF008", "drift", Status.SKIPPED, "", 0.0, ""),))
+    skipped = replace(NO_FINDINGS, results=(CheckResult("CF008", "drift", CheckStatus.SKIPPED, "", 0.0, ""),))
     assert notices(tmp_path, restarted(CLUSTER, "node2"), skipped) == [
         ("this diagnosis cannot see whether it repaired CF008", fix)
     ]
@@ -241,6 +241,6 @@ def test_a_node_that_lacks_its_copy_of_the_store_gets_no_start(tmp_path: Path, e
 
     session.shells = {"node3": NodeShell("node3", NodeDirectory(tmp_path), {}, "false {action}")}
     session.options = replace(session.options, dry_run=True)
-    options = RestartOptions(("node3",), "", Consent(), within=0.0, resumes=False)
+    options = RestartOptions(("node3",), "", AcceptedRisks(), within=0.0, resumes=False)
     result = asyncio.run(RollingRestart(session, options).run())
     assert ("node3 must not start" in result.message) != has_command

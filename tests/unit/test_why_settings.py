@@ -6,7 +6,7 @@ from itertools import chain
 import pytest
 
 from symphony_doctor.formats.nats.known_errors import exact_error, known_error
-from symphony_doctor.why.settings.model import Kind, Unit, value_words
+from symphony_doctor.why.settings.model import OwnerKind, ValueUnit, format_setting_value
 from symphony_doctor.why.settings.table import FIELDS, kinds_that_cause
 from tests.measure.requests import fields as server_types
 
@@ -20,7 +20,7 @@ def test_each_row_that_can_be_a_cause_has_a_remedy():
     assert [row.name for row in ROWS if re.search(f"{row.errors or '$^'}|{row.words or '$^'}", "nats: timeout")] == []
 
 
-@pytest.mark.parametrize(("owner", "kind"), [("stream", Kind.STREAM), ("consumer", Kind.CONSUMER)])
+@pytest.mark.parametrize(("owner", "kind"), [("stream", OwnerKind.STREAM), ("consumer", OwnerKind.CONSUMER)])
 def test_the_table_has_each_field_of_the_servers_types(owner, kind):
     """The generator's list is taken from the server's source, independently of the table."""
     wanted = {field.name.partition(".")[0] for field in server_types.FIELDS.values() if field.owner == owner}
@@ -30,8 +30,8 @@ def test_the_table_has_each_field_of_the_servers_types(owner, kind):
 @pytest.mark.parametrize(
     ("error", "kinds"),
     [
-        ("nats: maximum payload exceeded", {Kind.USER, Kind.ACCOUNT, Kind.SERVER}),
-        ("maximum consumers limit reached", {Kind.STORAGE, Kind.STREAM, Kind.SERVER}),
+        ("nats: maximum payload exceeded", {OwnerKind.USER, OwnerKind.ACCOUNT, OwnerKind.SERVER}),
+        ("maximum consumers limit reached", {OwnerKind.STORAGE, OwnerKind.STREAM, OwnerKind.SERVER}),
         ("nats: timeout", set()),
     ],
 )
@@ -59,14 +59,14 @@ def test_the_same_words_about_a_client_are():
 @pytest.mark.parametrize(
     ("value", "unit", "words"),
     [
-        (120 * 10**9, Unit.NANOSECONDS, "2 min"),
-        (2 * 10**8, Unit.NANOSECONDS, "0.2 s"),
-        (-1, Unit.BYTES, "-1"),
-        (0, Unit.BYTES, "0"),
-        (False, Unit.PLAIN, "false"),
-        (["a", "b", "c", "d"], Unit.PLAIN, "a, b, c and 1 more"),
-        ({"password": "hunter2"}, Unit.HIDDEN, "(a text)"),
+        (120 * 10**9, ValueUnit.NANOSECONDS, "2 min"),
+        (2 * 10**8, ValueUnit.NANOSECONDS, "0.2 s"),
+        (-1, ValueUnit.BYTES, "-1"),
+        (0, ValueUnit.BYTES, "0"),
+        (False, ValueUnit.PLAIN, "false"),
+        (["a", "b", "c", "d"], ValueUnit.PLAIN, "a, b, c and 1 more"),
+        ({"password": "hunter2"}, ValueUnit.HIDDEN, "(a text)"),
     ],
 )
 def test_a_value_is_shown_with_its_unit(value, unit, words):
-    assert value_words(value, unit) == words
+    assert format_setting_value(value, unit) == words

@@ -17,7 +17,7 @@ from symphony_doctor.why.entry_link import key_link
 from symphony_doctor.why.full_stream import filling_of
 from symphony_doctor.why.responder import TraceEvent, TraceReport, TraceServer, responder_in
 from symphony_doctor.why.responses import LiveEvidence
-from symphony_doctor.why.stored import BucketEntry, Contents, InfoConfig, InfoState, Revision, StreamInfo
+from symphony_doctor.why.stored import BucketEntry, Contents, InfoConfig, InfoState, Revision, StreamInfoWithSubjects
 from symphony_doctor.why.stream_reader import ttl_seconds
 from tests.support.program import doctor
 
@@ -106,7 +106,7 @@ def way_with(**evidence):
 
 def causes_of_key(last, **config):
     """The server's clock shows 1,000 s."""
-    info = StreamInfo(InfoConfig(**config), InfoState(), datetime.fromtimestamp(1000, UTC))
+    info = StreamInfoWithSubjects(InfoConfig(**config), InfoState(), datetime.fromtimestamp(1000, UTC))
     entry = BucketEntry("KV_jobs", Seen(info, ""), Seen(last, ""), revisions=1)
     return [note.text for note in key_link(way_with(entry=entry)) if note.cause]
 

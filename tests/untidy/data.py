@@ -9,7 +9,7 @@ from typing import Any, Literal
 
 from symphony_doctor.formats.nats import jwt_make
 from symphony_doctor.formats.nats.jwt import JetStreamLimits
-from symphony_doctor.formats.nats.nkey import Kind, create_seed, public_of_seed
+from symphony_doctor.formats.nats.nkey import NkeyKind, create_seed, public_of_seed
 from symphony_doctor.lab import buckets, control, layout, sample_data
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.lab.identity import MIRROR_API, MIRROR_DELIVERY, AccountKeys
@@ -123,9 +123,9 @@ async def add_accounts(lab: Lab, names: Iterable[str] = ACCOUNTS) -> None:
     async with lab.system_client() as system:
         for name in names:
             limits = ACCOUNTS[name]
-            seed = create_seed(Kind.ACCOUNT)
-            user = create_seed(Kind.USER)
-            scoped = create_seed(Kind.ACCOUNT)
+            seed = create_seed(NkeyKind.ACCOUNT)
+            user = create_seed(NkeyKind.USER)
+            scoped = create_seed(NkeyKind.ACCOUNT)
             key = public_of_seed(seed)
             is_scoped = name == "tiered"
             scope = scoped_key(public_of_seed(scoped), "app", publish=[">"], subscribe=[">"])

@@ -10,7 +10,7 @@ from contextlib import suppress
 import nats.errors
 
 from symphony_doctor.formats.nats import jwt_make
-from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.jetstream.client import JetStreamClient
 from symphony_doctor.jetstream.errors import RequestFailed
 from symphony_doctor.lab import control
 
@@ -37,7 +37,7 @@ async def limit(lab, name, jetstream=(), tier=0, **others):
 async def content(lab, account):
     """Return all that a client sees of the stream, apart from times and replicas."""
     async with lab.client(account) as connection:
-        client = JetStream(connection, 20).for_new_streams()
+        client = JetStreamClient(connection, 20).for_new_streams()
         info = await client.find_stream(STREAM)
         messages = []
         at = 1
@@ -97,7 +97,7 @@ class Draw:
     async def create(self):
         await limit(self.lab, self.account, self.limits, self.tier, payload=self.payload)
         async with self.lab.client(self.account) as connection:
-            client = JetStream(connection, 20)
+            client = JetStreamClient(connection, 20)
             await client.create_stream(self.config)
             consumers = [{"durable_name": "pull"}, {"durable_name": "push", "deliver_subject": "pushed"}]
             count = self.pick(0, 1, 1 if self.config["retention"] == "workqueue" else 2)
@@ -108,7 +108,7 @@ class Draw:
     async def go_on(self):
         """Use the stream after its backup, and then change the limits."""
         async with self.lab.client(self.account) as connection:
-            client = JetStream(connection, 20)
+            client = JetStreamClient(connection, 20)
             await self._use(client, has_consumer=False)
             if self.obstacle == "subject":
                 with suppress(RequestFailed):

@@ -16,8 +16,8 @@ from nats.aio.client import Client
 from symphony_doctor.lab import buckets, layout
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.lab.errors import LabError
-from symphony_doctor.lab.processes import Process
-from symphony_doctor.lab.state import NodeState
+from symphony_doctor.lab.processes import LabProcess
+from symphony_doctor.lab.state import LabNodeState
 from tests.hosts.lab import HostLab, lab_of_hosts
 from tests.hosts.machine import Machine
 from tests.untidy import clients, data, reading
@@ -80,7 +80,7 @@ async def running(
     """
 
     class Configured(Lab):
-        def start_server(self, node: NodeState) -> Process:
+        def start_server(self, node: LabNodeState) -> LabProcess:
             _configure(self.root / node.address.name, encrypted=encrypted)
             return super().start_server(node)
 

@@ -13,7 +13,7 @@ from contextlib import asynccontextmanager, suppress
 import pytest
 
 from symphony_doctor.formats.nats.stream_archive import Archive
-from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.jetstream.client import JetStreamClient
 from symphony_doctor.jetstream.errors import RequestFailed
 from symphony_doctor.jetstream.trials import trial_name
 from symphony_doctor.lab.cluster import Lab
@@ -38,7 +38,7 @@ def _command(lab, verb, account=""):
 
 async def _put(lab, account, *sizes, **config):
     async with lab.client(account) as connection:
-        client = JetStream(connection, 20)
+        client = JetStreamClient(connection, 20)
         if await client.find_stream(STREAM) is None:
             await client.create_stream(_CONFIG | config)
             await client.create_consumer(STREAM, {"durable_name": "push", "deliver_subject": "pushed"})
@@ -75,7 +75,7 @@ async def _writing(lab):
             await asyncio.sleep(0.05)
 
     async with lab.client("alice") as connection:
-        task = asyncio.create_task(write(JetStream(connection, 1)))
+        task = asyncio.create_task(write(JetStreamClient(connection, 1)))
         try:
             yield acknowledged
         finally:
@@ -304,12 +304,14 @@ def test_a_backup_names_the_streams_that_their_account_would_not_take_back(tmp_p
             await limit(lab, name)
             await _put(lab, name, 100 * _KB)
             async with lab.client(name) as client:
-                await JetStream(client).create_consumer(STREAM, {"durable_name": "pull", "ack_policy": "explicit"})
+                await JetStreamClient(client).create_consumer(
+                    STREAM, {"durable_name": "pull", "ack_policy": "explicit"}
+                )
             await limit(lab, name, lowered)
         words = " ".join((await commands.run(_command(lab, "save"))).output.split())
         for name in limits:
             async with lab.client(name) as client:
-                await JetStream(client).delete_stream(STREAM)
+                await JetStreamClient(client).delete_stream(STREAM)
             done = await commands.run(_command(lab, "restore", name))
             is_refused = name != "enough"
             assert (f"{name}/S: it cannot be restored" in words, done.status) == (is_refused, int(is_refused))

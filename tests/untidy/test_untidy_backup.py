@@ -40,12 +40,12 @@ def _kept(one: Site, name: Name, before: list[Message]) -> list[Message]:
     """Return the messages from before the backup that no client has deleted or replaced since."""
     record = one.records[name]
     taken = {sequence for each in record.consumers.values() for sequence in each.attempted}
-    is_consumed = record.config["retention"] != "limits"
+    acks_remove_messages = record.config["retention"] != "limits"
     return [
         each
         for each in before
         if each in record.messages and each.identity not in record.uncertain
-        if not (is_consumed and each.sequence in taken)
+        if not (acks_remove_messages and each.sequence in taken)
     ]
 
 

@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.jetstream.client import JetStreamClient
 from symphony_doctor.join.record import FOLDER, Phase
 from symphony_doctor.lab import sample_data
 from tests.measure.joining.instance import wait_for_peers
@@ -92,7 +92,7 @@ def test_a_memory_stream_under_lowered_limits_is_carried_or_stops_the_join(tmp_p
             config = {"name": draws.STREAM, "subjects": ["s.>"], "storage": "memory"}
             await draws.limit(lab, "narrow")
             async with lab.client("narrow") as connection:
-                await (client := JetStream(connection)).create_stream(config)
+                await (client := JetStreamClient(connection)).create_stream(config)
                 await client.create_consumer(draws.STREAM, {"durable_name": "pull", "ack_policy": "explicit"})
                 for _ in range(10):
                     await client.deliver("s.key", dict, os.urandom(30_000))

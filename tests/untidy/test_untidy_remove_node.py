@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from symphony_doctor.jetstream.client import JetStream, until
+from symphony_doctor.jetstream.client import JetStreamClient, until
 from symphony_doctor.jetstream.leadership import move_leader
 from symphony_doctor.lab import control, sample_data
 from tests.support.program import crashing_service
@@ -167,7 +167,7 @@ _SHARDS = tuple(f"SHARD{number}" for number in range(8))
 _UPDATES = "$JS.API.CONSUMER.CREATE.*.pair"
 
 
-async def _raised_shards(client: JetStream) -> list[str]:
+async def _raised_shards(client: JetStreamClient) -> list[str]:
     """Return the shards whose consumer has three replicas."""
     return [shard for shard in _SHARDS if (await client.consumers(shard))[0].members == 3]
 
@@ -176,7 +176,7 @@ async def _lead_in_turn(one: Site, consumer: str) -> None:
     """Make each of the remaining nodes the leader of a consumer of all shards. All servers must stay healthy."""
     async with one.lab.client("alice") as client, one.lab.system_client() as system:
         for node in commands.NODES:
-            moves = (move_leader(JetStream(client), shard, consumer, to=node) for shard in _SHARDS)
+            moves = (move_leader(JetStreamClient(client), shard, consumer, to=node) for shard in _SHARDS)
             assert all(await asyncio.gather(*moves))
             await control.until(lambda: sample_data.health_complaint(system, len(commands.NODES)), within=30)
 
@@ -200,7 +200,7 @@ def test_consumers_get_their_peers_after_a_kill_right_behind_their_third_replica
             async with clients.busy(one):
                 assert await commands.kill_at(one, command, "alice", _UPDATES) == -signal.SIGKILL
                 async with one.lab.client("alice", "node1") as client:
-                    raised = await until(partial(_raised_shards, JetStream(client)), audit.WITHIN)
+                    raised = await until(partial(_raised_shards, JetStreamClient(client)), audit.WITHIN)
                     assert raised
                     updates = await client.subscribe(_UPDATES)
                     await client.flush()

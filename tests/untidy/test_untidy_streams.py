@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.jetstream.client import JetStreamClient
 from symphony_doctor.jetstream.leadership import move_leader
 from symphony_doctor.lab import buckets, layout
 from tests.support.diagnosing import Doctor
@@ -36,7 +36,7 @@ def test_missing_directories_come_back(tmp_path: Path, version: str, end: str) -
         async with site.running(tmp_path / "lab", nodes=3, single=data.UNFIT, server=server) as one:
             await audit.expect_losses_in_memory(one)
             async with one.lab.client("alice") as client:
-                account = JetStream(client)
+                account = JetStreamClient(client)
                 for each in ("EVENTS", *LED, *FOLLOWED):
                     assert await move_leader(account, each, to="node1" if each in FOLLOWED else name, seconds=120)
             store = one.lab.node(name).directory / layout.STORAGE / "jetstream" / one.lab.keys.users[0].key / "streams"

@@ -18,7 +18,7 @@ from typing import IO, Final
 
 from msgspec import Struct
 
-from symphony_doctor.backup.kept.stream_files import Files, StreamFiles
+from symphony_doctor.backup.kept.stream_files import Files, ReplicaFiles
 from symphony_doctor.backup.node_files import read_store_keys
 from symphony_doctor.backup.restore.origins import Key
 from symphony_doctor.backup.save.run import usable_space
@@ -29,7 +29,7 @@ from symphony_doctor.formats.nats.archive_writing import tar_of
 from symphony_doctor.formats.nats.store_encryption import DecryptionError
 from symphony_doctor.formats.nats.stream_archive import META, TAR
 from symphony_doctor.model.restore_points import KeptStream
-from symphony_doctor.model.sizes import size_words
+from symphony_doctor.model.sizes import format_size
 from symphony_doctor.operations.places import size_of
 from symphony_doctor.operations.shell import NodeShell
 from symphony_doctor.operations.stream_directories import download
@@ -44,7 +44,7 @@ _NO_KEY: Final = (
 )
 
 
-class Place(Struct, frozen=True, eq=False):
+class StreamLocation(Struct, frozen=True, eq=False):
     """Some streams in a restore point or in a store. Those of a store that ``is_in_use`` only serve a dry run."""
 
     shell: NodeShell
@@ -57,7 +57,7 @@ class Export(Struct):
     """The snapshots in a folder, and the copies that they do not replace."""
 
     streams: dict[Key, SavedStream] = {}
-    second_copies: list[tuple[Place, Key]] = []
+    second_copies: list[tuple[StreamLocation, Key]] = []
     """the copies that have, or may have, messages which the snapshot of their stream lacks"""
     unreadable: dict[Key, str] = {}
     """the reason for each stream without a snapshot"""
@@ -65,7 +65,7 @@ class Export(Struct):
     """the number of copies of each stream that have the same messages as its snapshot"""
 
 
-async def export_streams(places: Sequence[Place], folder: Path) -> Export:
+async def export_streams(places: Sequence[StreamLocation], folder: Path) -> Export:
     """Download the streams in the ``places`` from their nodes, and write one snapshot of each stream to ``folder``.
 
     If several nodes have a stream, the snapshot is of the most complete replica. The result also names the streams
@@ -91,8 +91,8 @@ async def export_streams(places: Sequence[Place], folder: Path) -> Export:
 
 
 async def _download_batch(
-    stack: ExitStack, places: Sequence[Place], batch: Sequence[Key], folder: Path
-) -> dict[Key, dict[Place, Files]]:
+    stack: ExitStack, places: Sequence[StreamLocation], batch: Sequence[Key], folder: Path
+) -> dict[Key, dict[StreamLocation, Files]]:
     """Download every replica of the streams in ``batch``, and return their files by stream and then by place.
 
     A place is a restore point or a store on one node. Each sends one tar file, which is stored as a temporary file in
@@ -109,9 +109,9 @@ async def _download_batch(
     # the snapshots that are made of the downloads take at most as much space again
     needed = 2 * download_bytes
     if needed > usable_space(folder):
-        raise NotDoneError(f"the streams need {size_words(needed)} in {folder}. Use --journal DIR on another disk")
+        raise NotDoneError(f"the streams need {format_size(needed)} in {folder}. Use --journal DIR on another disk")
 
-    files_by_stream: dict[Key, dict[Place, Files]] = defaultdict(dict)
+    files_by_stream: dict[Key, dict[StreamLocation, Files]] = defaultdict(dict)
     for place, streams in streams_by_place.items():
         file = stack.enter_context(TemporaryFile(dir=folder))  # noqa: SIM115 - the stack closes it
         await download(place.shell, place.path, streams, file, is_in_use=place.is_in_use)
@@ -145,7 +145,11 @@ def _content(archive: tarfile.TarFile, member: tarfile.TarInfo) -> bytes:
 
 
 def _export_stream(
-    key: Key, files: Mapping[Place, Files], store_keys: Mapping[Place, Sequence[str]], folder: Path, export: Export
+    key: Key,
+    files: Mapping[StreamLocation, Files],
+    store_keys: Mapping[StreamLocation, Sequence[str]],
+    folder: Path,
+    export: Export,
 ) -> None:
     """Write a snapshot of the most complete replica of one stream to ``folder``, and record the result in ``export``.
 
@@ -157,7 +161,7 @@ def _export_stream(
     damage = ""
     for place, place_files in files.items():
         try:
-            replicas[place] = StreamFiles(key, place_files, store_keys[place])
+            replicas[place] = ReplicaFiles(key, place_files, store_keys[place])
         except DecryptionError:
             # with its key, this replica can turn out to be the most complete one
             export.unreadable[key] = f"on {place.shell.name}, {_NO_KEY}"
@@ -179,20 +183,20 @@ def _export_stream(
     export.streams[key] = _write_snapshot(best, consumer_sources, folder, subfolder)
 
 
-def _most_complete(replicas: Sequence[StreamFiles]) -> StreamFiles:
+def _most_complete(replicas: Sequence[ReplicaFiles]) -> ReplicaFiles:
     """Return the replica with the highest last sequence, and among those the one with the most messages.
 
     If several remain, the one wins whose records most replicas share, so that a damaged record is not chosen.
     """
 
-    def rank(replica: StreamFiles) -> tuple[int, int, int]:
+    def rank(replica: ReplicaFiles) -> tuple[int, int, int]:
         equal_replica_count = sum(map(replica.has_records_of, replicas))
         return replica.last_sequence, len(replica.sequences), equal_replica_count
 
     return max(replicas, key=rank)
 
 
-def _consumer_sources(replicas: Iterable[StreamFiles]) -> dict[str, StreamFiles]:
+def _consumer_sources(replicas: Iterable[ReplicaFiles]) -> dict[str, ReplicaFiles]:
     """Return the replica with the most advanced state of each consumer, by the consumer's name.
 
     A consumer need not be on every replica of its stream.
@@ -209,7 +213,7 @@ def _consumer_sources(replicas: Iterable[StreamFiles]) -> dict[str, StreamFiles]
 
 
 def _write_snapshot(
-    replica: StreamFiles, replica_by_consumer: Mapping[str, StreamFiles], root: Path, folder: str
+    replica: ReplicaFiles, replica_by_consumer: Mapping[str, ReplicaFiles], root: Path, folder: str
 ) -> SavedStream:
     """Write a replica's messages as a snapshot to ``root / folder``, and return the stream's entry for a manifest.
 

@@ -8,7 +8,7 @@ from typing import Final
 from symphony_doctor.backup.live_messages import next_message
 from symphony_doctor.formats.backup_manifest import SavedStream
 from symphony_doctor.formats.nats.stream_archive import Archive, ArchiveEntry
-from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.jetstream.client import JetStreamClient
 from symphony_doctor.jetstream.concurrency import for_each
 from symphony_doctor.jetstream.server_reports import StreamRecord
 from symphony_doctor.sources.backups import Backup
@@ -24,7 +24,7 @@ def has_reached(live: StreamRecord, saved: SavedStream) -> bool:
     return all(acknowledged.get(consumer.name, -1) >= consumer.acknowledged for consumer in saved.consumers)
 
 
-async def has_messages(client: JetStream, backup: Backup, saved: SavedStream) -> bool:
+async def has_messages(client: JetStreamClient, backup: Backup, saved: SavedStream) -> bool:
     """Tell whether the live stream has every saved message, unchanged. Raises ``RequestFailed`` and ``S2Error``."""
     if saved.archive is None:
         return False

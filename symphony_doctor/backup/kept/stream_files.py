@@ -16,10 +16,10 @@ import msgspec
 from symphony_doctor.backup.restore.origins import Key
 from symphony_doctor.formats.backup_manifest import SavedConsumer
 from symphony_doctor.formats.nats import block_index, highway_hash
-from symphony_doctor.formats.nats.message_block import CHECKSUM, MessageBlock
+from symphony_doctor.formats.nats.message_block import RECORD_CHECKSUM_BYTES, MessageBlock
 from symphony_doctor.formats.nats.s2 import uvarint
 from symphony_doctor.formats.nats.store_encryption import DecryptionError, FileKey
-from symphony_doctor.model.retention import is_lasting
+from symphony_doctor.model.retention import has_durable_position
 from symphony_doctor.model.stored_copy import DamageKind
 from symphony_doctor.safety.ledger import is_durable
 
@@ -32,7 +32,7 @@ _INDEX: Final = "msgs/index.db"
 _CONSUMER_STATE_HEAD: Final = b"\x16\x02"
 
 
-class StreamFiles:
+class ReplicaFiles:
     """One replica of a stream: the configuration, the messages and the long-lived consumers in its directory."""
 
     def __init__(self, key: Key, files: Files, store_keys: Sequence[str] = ()) -> None:
@@ -55,7 +55,7 @@ class StreamFiles:
         consumer_names = [match[1] for match in map(_CONSUMER.fullmatch, files) if match]
         for consumer_name in consumer_names:
             consumer = self._read_consumer(consumer_name)
-            is_long_lived = not consumer.config.get("durable_name") and is_lasting(consumer.config)
+            is_long_lived = not consumer.config.get("durable_name") and has_durable_position(consumer.config)
             if is_durable(consumer.config) or is_long_lived:
                 self.consumers[consumer.name] = consumer
 
@@ -78,11 +78,11 @@ class StreamFiles:
         """Return the sequence of the first message; without one, that of the next."""
         return self.sequences[0] if self.sequences else self.last_sequence + 1
 
-    def has_records_of(self, other: StreamFiles) -> bool:
+    def has_records_of(self, other: ReplicaFiles) -> bool:
         """Tell whether two copies have the same messages with the same content."""
         return self._record_digests == other._record_digests
 
-    def covers(self, other: StreamFiles) -> bool:
+    def covers(self, other: ReplicaFiles) -> bool:
         """Tell whether nothing is lost if this copy of a stream is restored instead of the ``other`` one.
 
         Each message of the other copy must be here with the same content. If both are replicas of one replicated
@@ -177,7 +177,7 @@ class StreamFiles:
         self.sequences.append(block.sequences[position])
         self._record_digests.append(zlib.crc32(record))
         self._subject_digests.append(zlib.crc32(block.subject(position)))
-        self.size += len(record) + CHECKSUM
+        self.size += len(record) + RECORD_CHECKSUM_BYTES
         _, last_time = self.times
         self.times = (written_at, last_time or written_at)
 
@@ -194,7 +194,7 @@ class StreamFiles:
         if key is None:
             return content
         with suppress(DecryptionError):
-            index = key.unseal(content[:-CHECKSUM])
+            index = key.unseal(content[:-RECORD_CHECKSUM_BYTES])
             return index + _checksum(self.name, index)
         return b""
 

@@ -14,18 +14,18 @@ from msgspec import Struct
 from symphony_doctor.backup.live_messages import list_subjects, requests_at_once
 from symphony_doctor.backup.restore.plan import account_names
 from symphony_doctor.formats.backup_manifest import BadBackupError, SavedStream
-from symphony_doctor.formats.nats.api_responses import Message
+from symphony_doctor.formats.nats.api_responses import StoredStreamMessage
 from symphony_doctor.formats.nats.buckets import Bucket, ObjectInfo
 from symphony_doctor.formats.nats.s2 import S2Error
 from symphony_doctor.formats.nats.stream_archive import Archive
-from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.jetstream.client import JetStreamClient
 from symphony_doctor.jetstream.concurrency import for_each
 from symphony_doctor.sources.backups import Backup
 
 MISSING: Final = ("deleted", "damaged")
 
 
-class Key(Struct, gc=False):
+class ComparedKey(Struct, gc=False):
     """A key or an object. Its message has ``sequence`` in the backup and ``revision`` in the cluster; 0 if none."""
 
     subject: str
@@ -46,7 +46,7 @@ class Key(Struct, gc=False):
 class LiveBucket(Struct, frozen=True):
     """A bucket in the cluster. Its leader responds, so no value is stale. Every method raises ``RequestFailed``."""
 
-    client: JetStream
+    client: JetStreamClient
     bucket: Bucket
     is_serial: bool = False
     """writes expect the last sequence of the whole stream, and not that of their key"""
@@ -59,12 +59,12 @@ class LiveBucket(Struct, frozen=True):
         """
         return 1 if self.is_serial else requests_at_once(self.client)
 
-    async def last(self, subject: str) -> Message:
+    async def last(self, subject: str) -> StoredStreamMessage:
         """Return the newest message of a key. If it has none, the sequence is 0."""
         message = await self.client.message(self.bucket.stream, subject)
-        return message or Message(subject=subject, seq=0, time="")
+        return message or StoredStreamMessage(subject=subject, seq=0, time="")
 
-    def digest(self, message: Message) -> bytes:
+    def digest(self, message: StoredStreamMessage) -> bytes:
         """Return the digest of a value; empty if the key has none."""
         return self.bucket.digest(message.hdrs, message.data) if message.seq else b""
 
@@ -83,7 +83,7 @@ class LiveBucket(Struct, frozen=True):
         return sum(counts.values()) < info.chunks
 
 
-class Comparison:
+class BucketComparison:
     """The ``keys`` of one bucket that match the patterns and differ. ``matched`` also counts the equal ones."""
 
     def __init__(self, backup: Backup, saved: SavedStream, patterns: Sequence[str] = ()) -> None:
@@ -91,7 +91,7 @@ class Comparison:
         self.backup = backup
         self.saved = saved
         self.bucket = Bucket(saved.name)
-        self.keys = list[Key]()
+        self.keys = list[ComparedKey]()
         """the matching keys; after ``compare``, only those that differ"""
         self.matched = 0
         """the number of saved keys that match, whether or not they differ"""
@@ -108,7 +108,7 @@ class Comparison:
         self._archive: Archive | None = None
 
     @property
-    def pending(self) -> list[Key]:
+    def pending(self) -> list[ComparedKey]:
         """Return the keys that a restore has yet to write."""
         if self.error:
             return []
@@ -139,7 +139,7 @@ class Comparison:
             self.keys = await asyncio.to_thread(self._saved_keys, archive)
         self.matched = len(self.keys)
 
-    def _saved_keys(self, archive: Archive) -> list[Key]:
+    def _saved_keys(self, archive: Archive) -> list[ComparedKey]:
         """Return the keys or objects in a bucket's archive that match the patterns and have a value, by sequence.
 
         Two attributes are set on the way. ``chunks`` gets the chunks of all objects, and ``deleted_at`` gets the
@@ -147,7 +147,7 @@ class Comparison:
         """
         bucket = self.bucket
         chunk_prefix = bucket.prefix("C")
-        newest_by_subject = dict[str, Key]()
+        newest_by_subject = dict[str, ComparedKey]()
         now = datetime.now(UTC)
         # the subjects of an object's chunks do not match the patterns
         messages = archive.messages() if bucket.has_objects else archive.messages(self._matches)
@@ -155,7 +155,7 @@ class Comparison:
             subject = message.name.decode(errors="replace")
             size = len(message.headers) + len(message.data)
             if self._matches(message.name):
-                newest_by_subject[subject] = Key(
+                newest_by_subject[subject] = ComparedKey(
                     subject=subject,
                     sequence=message.sequence,
                     size=size,
@@ -171,7 +171,7 @@ class Comparison:
         with_value = (key for key in newest_by_subject.values() if key.digest)
         return sorted(with_value, key=lambda key: key.sequence)
 
-    async def compare(self, client: JetStream, *, with_added: bool = False) -> list[Key]:
+    async def compare(self, client: JetStreamClient, *, with_added: bool = False) -> list[ComparedKey]:
         """Compare the saved keys with the cluster. Keep those that differ in ``keys``, and return them.
 
         ``with_added`` includes the keys that only the cluster has. Raises ``RequestFailed`` and ``BadBackupError``.
@@ -184,14 +184,14 @@ class Comparison:
         self.keys = [key for key in self.keys if key.state != "same"]
         return self.keys
 
-    async def _unsaved_keys(self, live: LiveBucket) -> list[Key]:
+    async def _unsaved_keys(self, live: LiveBucket) -> list[ComparedKey]:
         """Return the matching keys of the live bucket that have no value in the backup."""
         live_subjects = await live.subjects(f"{self.bucket.prefix()}>")
         unsaved_subjects = live_subjects.keys() - {key.subject for key in self.keys}
-        return [Key(subject) for subject in sorted(unsaved_subjects) if self._matches(subject.encode())]
+        return [ComparedKey(subject) for subject in sorted(unsaved_subjects) if self._matches(subject.encode())]
 
 
-async def _compare_key(live: LiveBucket, key: Key) -> None:
+async def _compare_key(live: LiveBucket, key: ComparedKey) -> None:
     """Read a key's value in the cluster, and set its ``state``, ``revision`` and ``live_size``, or its ``error``.
 
     ``key.digest`` is that of the saved value. An object is ``damaged`` if it is unchanged, but lacks chunks.

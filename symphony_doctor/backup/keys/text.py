@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final
 
-from symphony_doctor.backup.keys.comparison import Comparison, Key
+from symphony_doctor.backup.keys.comparison import BucketComparison, ComparedKey
 from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.words import first_few, plural
 from symphony_doctor.sources.backups import Backup
@@ -22,7 +22,7 @@ def reason_lines(pairs: Iterable[tuple[str, str]]) -> Iterator[str]:
             yield f"  {reason} ({len(names):,}): {first_few(names, _MAX_NAMES)}"
 
 
-def _planned_action(comparison: Comparison, key: Key) -> str:
+def _planned_action(comparison: BucketComparison, key: ComparedKey) -> str:
     """Return the heading under which a plan lists a key, such as ``Write back each deleted key``, or its error."""
     if key.error:
         return key.error
@@ -46,14 +46,14 @@ def _planned_action(comparison: Comparison, key: Key) -> str:
     return f"{verb} each {key.state} {noun}"
 
 
-def plan_lines(backup: Backup, buckets: Sequence[Comparison], *, is_diff: bool) -> Iterator[str]:
+def plan_lines(backup: Backup, buckets: Sequence[BucketComparison], *, is_diff: bool) -> Iterator[str]:
     """Yield the plan of a restore of single keys: what happens to the keys of each bucket, and then general notes.
 
     With ``is_diff``, every key that differs from the backup is listed with its state instead.
     """
     yield f"Backup {backup.folder}, started {backup.manifest.started_at:%Y-%m-%d %H:%M} UTC"
     unchanged_count = 0
-    pending: list[Key] = []
+    pending: list[ComparedKey] = []
     for comparison in buckets:
         yield from _bucket_lines(comparison, is_diff=is_diff)
         # a key that was added after the backup has no sequence, and is not among the matched ones
@@ -69,7 +69,7 @@ def plan_lines(backup: Backup, buckets: Sequence[Comparison], *, is_diff: bool) 
         yield "The content of an overwritten object stays in its bucket, and takes room."
 
 
-def _bucket_lines(comparison: Comparison, *, is_diff: bool) -> Iterator[str]:
+def _bucket_lines(comparison: BucketComparison, *, is_diff: bool) -> Iterator[str]:
     """Yield a bucket's part of a diff or of a plan; nothing if it has no difference, error or advice."""
     if not (comparison.keys or comparison.error or comparison.advice):
         return
@@ -83,7 +83,7 @@ def _bucket_lines(comparison: Comparison, *, is_diff: bool) -> Iterator[str]:
         yield f"  {line}"
 
 
-def result_lines(buckets: Sequence[Comparison], undo: str, *, is_complete: bool) -> Iterator[str]:
+def result_lines(buckets: Sequence[BucketComparison], undo: str, *, is_complete: bool) -> Iterator[str]:
     """Yield the result of a restore. ``undo`` is the command that takes it back; empty if nothing was tried."""
     was_tried = bool(undo)
     restored = Counter[str]()
@@ -103,7 +103,7 @@ def result_lines(buckets: Sequence[Comparison], undo: str, *, is_complete: bool)
     yield f"Restored {counts or 'nothing'}.{warning}"
 
 
-def document(backup: Backup, buckets: Sequence[Comparison], plan_id: str) -> dict[str, Any]:
+def document(backup: Backup, buckets: Sequence[BucketComparison], plan_id: str) -> dict[str, Any]:
     """Return the differences and the result for ``--json``. ``plan_id`` is empty unless a restore was applied."""
     return {
         "backup": str(backup.folder),
@@ -114,7 +114,7 @@ def document(backup: Backup, buckets: Sequence[Comparison], plan_id: str) -> dic
     }
 
 
-def _bucket_document(comparison: Comparison) -> dict[str, Any]:
+def _bucket_document(comparison: BucketComparison) -> dict[str, Any]:
     """Return a bucket with its differing keys, for ``--json``."""
     return {
         "account": comparison.saved.account,
@@ -124,7 +124,7 @@ def _bucket_document(comparison: Comparison) -> dict[str, Any]:
     }
 
 
-def _key_document(comparison: Comparison, key: Key) -> dict[str, Any]:
+def _key_document(comparison: BucketComparison, key: ComparedKey) -> dict[str, Any]:
     """Return the state of a key and the result of its restore, for ``--json``."""
     return {
         "name": comparison.bucket.name(key.subject),

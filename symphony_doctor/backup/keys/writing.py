@@ -18,10 +18,10 @@ import msgspec
 from msgspec import Struct
 
 from symphony_doctor.atomic_files import write_all, writing
-from symphony_doctor.backup.keys.comparison import Comparison, Key, LiveBucket
-from symphony_doctor.changes.journal import StepRecord
-from symphony_doctor.formats.nats.api_responses import Config, Message, StreamInfo
-from symphony_doctor.formats.nats.buckets import MARK, edited
+from symphony_doctor.backup.keys.comparison import BucketComparison, ComparedKey, LiveBucket
+from symphony_doctor.changes.journal import StepJournal
+from symphony_doctor.formats.nats.api_responses import Config, StoredStreamMessage, StreamInfo
+from symphony_doctor.formats.nats.buckets import RESTORED_BY_HEADER, with_json_fields
 from symphony_doctor.formats.nats.stream_archive import Archive
 from symphony_doctor.jetstream.client import PATIENCE, retry
 from symphony_doctor.jetstream.concurrency import for_each
@@ -38,7 +38,7 @@ _WRONG_REVISION: Final = frozenset({Code.WRONG_LAST_SEQUENCE, Code.WRITE_IN_FLIG
 _RETRYABLE: Final = TEMPORARY | _WRONG_REVISION
 
 
-def undo_file(record: StepRecord) -> Path:
+def undo_file(record: StepJournal) -> Path:
     """Return the private file with the messages that a step has replaced."""
     return record.journal.directory / f"overwritten-{record.template.step}.jsonl"
 
@@ -83,7 +83,7 @@ def require_room(info: StreamInfo, writes: Iterable[PlannedWrite]) -> None:
             raise RequestFailed(f"The bucket is too full. Raise its {setting} to {needed:,}, or choose fewer keys")
 
 
-def _write_refusal(key: Key, saved_chunk_count: int, limit: int) -> str:
+def _write_refusal(key: ComparedKey, saved_chunk_count: int, limit: int) -> str:
     """Return why a saved key or object cannot be written in messages of at most ``limit`` bytes; empty if it can."""
     # the live value must fit too, because an undo writes it again
     largest_write = max(key.size, key.live_size) + _ADDED_HEADER_BYTES
@@ -95,7 +95,9 @@ def _write_refusal(key: Key, saved_chunk_count: int, limit: int) -> str:
     return ""
 
 
-def _planned_writes(key: Key, chunks: Iterable[tuple[int, int]], stream_name: str, limit: int) -> list[PlannedWrite]:
+def _planned_writes(
+    key: ComparedKey, chunks: Iterable[tuple[int, int]], stream_name: str, limit: int
+) -> list[PlannedWrite]:
     """Return the messages that restore a key or object: its value, and its ``chunks`` in pieces of ``limit`` bytes."""
     replaced_size = key.live_size if key.revision else None
     writes = [PlannedWrite(key.subject, key.size, replaced_size)]
@@ -110,14 +112,14 @@ def _planned_writes(key: Key, chunks: Iterable[tuple[int, int]], stream_name: st
 class _ChangedKey(NamedTuple):
     """The message that a key had before a restore, and its newest one."""
 
-    former: Message
-    current: Message
+    former: StoredStreamMessage
+    current: StoredStreamMessage
 
 
-class Writer(LiveBucket, frozen=True):
+class KeyWriter(LiveBucket, frozen=True):
     """The writes to one bucket."""
 
-    async def check(self, comparison: Comparison, keys: Collection[Key]) -> int:
+    async def check(self, comparison: BucketComparison, keys: Collection[ComparedKey]) -> int:
         """Check whether saved ``keys`` can be written to the live bucket, and return its largest message size in bytes.
 
         A key that cannot be written gets the reason in its ``error``. Raises ``RequestFailed`` if the bucket accepts
@@ -146,7 +148,7 @@ class Writer(LiveBucket, frozen=True):
             raise RequestFailed("The bucket accepts no writes: it follows another one, or a restore has closed it")
         require_single_writes(config)
 
-    async def restore(self, comparison: Comparison, record: StepRecord) -> None:
+    async def restore(self, comparison: BucketComparison, record: StepJournal) -> None:
         """Write the pending keys of a comparison back to the live bucket, and set ``is_restored`` or ``error`` in each.
 
         Their current values are first saved to a file, for an undo. ``record`` is this restore's step in the
@@ -170,7 +172,7 @@ class Writer(LiveBucket, frozen=True):
         if any(key.error for key in keys):
             await self.remove_orphaned_chunks([step_id])
 
-    async def _save_for_undo(self, handle: int, key: Key) -> None:
+    async def _save_for_undo(self, handle: int, key: ComparedKey) -> None:
         """Append a key's current message to the undo file, or set its ``error`` if it changed since the comparison."""
         current = await self.last(key.subject)
         if current.seq == key.revision:
@@ -179,7 +181,7 @@ class Writer(LiveBucket, frozen=True):
             key.error = OVERTAKEN
 
     async def _restore_key(
-        self, comparison: Comparison, archive: Archive, step_id: str, max_message_bytes: int, key: Key
+        self, comparison: BucketComparison, archive: Archive, step_id: str, max_message_bytes: int, key: ComparedKey
     ) -> None:
         """Write one saved key or object to the live bucket, unless a client has changed it since the comparison.
 
@@ -199,7 +201,7 @@ class Writer(LiveBucket, frozen=True):
             key.error = error.reason
 
     async def _upload_chunks(
-        self, comparison: Comparison, archive: Archive, data: bytes, nuid: str, limit: int
+        self, comparison: BucketComparison, archive: Archive, data: bytes, nuid: str, limit: int
     ) -> bytes:
         """Upload the saved content of the object that ``data`` describes, and return its new description.
 
@@ -221,7 +223,7 @@ class Writer(LiveBucket, frozen=True):
         computed = f"SHA-256={base64.urlsafe_b64encode(digest.digest()).decode()}"
         if info.digest and _comparable_digest(info.digest) != _comparable_digest(computed):
             raise RequestFailed("Its saved content does not match its digest. Choose another backup with --at")
-        return edited(data, nuid=nuid, chunks=piece_count)
+        return with_json_fields(data, nuid=nuid, chunks=piece_count)
 
     async def _put(self, subject: str, headers: bytes, data: bytes, revision: int, step_id: str = "") -> None:
         """Write a key if it still has this ``revision``. Raises ``RequestFailed`` if a client wrote another value.
@@ -303,7 +305,7 @@ class Writer(LiveBucket, frozen=True):
                 in_use.add(chunk_prefix + info.nuid)
         return in_use
 
-    async def undo(self, record: StepRecord) -> dict[str, str]:
+    async def undo(self, record: StepJournal) -> dict[str, str]:
         """Revert the keys that a step has written. Return the reason for each that cannot be reverted, by its name.
 
         Raises ``RequestFailed`` and ``OSError``.
@@ -311,7 +313,7 @@ class Writer(LiveBucket, frozen=True):
         step_id = record.template.step
         failures = dict[str, str]()
         with undo_file(record).open("rb") as file:
-            while batch := [msgspec.json.decode(line, type=Message) for line in islice(file, self.at_once)]:
+            while batch := [msgspec.json.decode(line, type=StoredStreamMessage) for line in islice(file, self.at_once)]:
                 changes = await self._changes_since(batch)
                 if changes:
                     await self._require_room_to_revert(changes)
@@ -319,7 +321,7 @@ class Writer(LiveBucket, frozen=True):
         await self.remove_orphaned_chunks([step_id])
         return {self.bucket.name(subject): reason for subject, reason in failures.items()}
 
-    async def _changes_since(self, former_messages: list[Message]) -> list[_ChangedKey]:
+    async def _changes_since(self, former_messages: list[StoredStreamMessage]) -> list[_ChangedKey]:
         """Given the messages that keys had before a restore, return those keys whose current value differs."""
         current_messages = await for_each(self.last, [message.subject for message in former_messages])
         return [
@@ -353,7 +355,7 @@ class Writer(LiveBucket, frozen=True):
             data = former.data
         else:
             headers, data = self.bucket.deletion(current.data)
-        is_written_by_step = MARK + step_id.encode() in current.hdrs.splitlines()
+        is_written_by_step = RESTORED_BY_HEADER + step_id.encode() in current.hdrs.splitlines()
         try:
             if not is_written_by_step:
                 failures[current.subject] = OVERTAKEN

@@ -13,7 +13,7 @@ from symphony_doctor.formats.nats.api_responses import Config
 from symphony_doctor.jetstream.trials import trial_name
 from symphony_doctor.model.policy import replicas_wanted
 from symphony_doctor.model.server_versions import TAR_COUNTS_AGAINST_LIMITS
-from symphony_doctor.safety.preflight import HEADROOM_PERCENT, Change, Shortage, preflight
+from symphony_doctor.safety.preflight import HEADROOM_PERCENT, ReplicaChange, Shortage, preflight
 from symphony_doctor.safety.room import NodeRoom, Room, Space, StreamUse
 from symphony_doctor.safety.scaling import is_single_by_rule
 
@@ -151,7 +151,7 @@ def fewer_replicas(stream: SavedStream, refused: int) -> int:
     return max((count for count in (saved_replicas(stream), fewest) if count < refused), default=0)
 
 
-def load_obstacle(room: Room, saved: SavedStream, configs: Iterable[Config], unpacked: int, consumers: int) -> str:
+def load_refusal(room: Room, saved: SavedStream, configs: Iterable[Config], unpacked: int, consumers: int) -> str:
     """Return why a server would refuse to load an archive with each of these ``configs``; empty if one of them fits.
 
     ``room`` has the limits and the usage of servers and accounts. The existing stream of the same name counts as
@@ -168,8 +168,8 @@ def load_obstacle(room: Room, saved: SavedStream, configs: Iterable[Config], unp
     for config in configs:
         use = StreamUse.from_api(saved.account, config, size=0, nodes=(), consumers=consumers)
         use_with_tar = replace(use, max_bytes=use.max_bytes + unpacked)
-        (verdict,) = preflight(room, [Change(use, use.replicas)])
-        (verdict_with_tar,) = preflight(room, [Change(use_with_tar, use.replicas)])
+        (verdict,) = preflight(room, [ReplicaChange(use, use.replicas)])
+        (verdict_with_tar,) = preflight(room, [ReplicaChange(use_with_tar, use.replicas)])
         unmet_needs = list(verdict.needs)
         # the tar file counts against the storage, but not against the account's rules for a stream's max_bytes
         unmet_needs += [need for need in verdict_with_tar.needs if need.shortage is not Shortage.MAX_BYTES]
@@ -187,7 +187,7 @@ def has_room_beside(room: Room, saved: SavedStream, replicas: int, size: int) ->
     use = StreamUse.from_api(saved.account, saved.config, size=2 * size, nodes=())
     # without its name, the trial counts as an additional stream, and not as a change of the existing one
     trial = replace(use, name="", max_bytes=size + 1)
-    return preflight(room, [Change(trial, replicas)])[0].fits
+    return preflight(room, [ReplicaChange(trial, replicas)])[0].fits
 
 
 def _possible_replica_counts(stream: SavedStream, node_count: int) -> list[int]:
@@ -243,7 +243,7 @@ def _refusals(room: Room, streams: Sequence[SavedStream], replicas: Mapping[Key,
         use = StreamUse.from_api(
             stream.account, stream.config, size=stream.bytes, nodes=(), consumers=len(stream.consumers)
         )
-        changes.append(Change(use, replicas[stream.key]))
+        changes.append(ReplicaChange(use, replicas[stream.key]))
     verdicts = {stream.key: verdict for stream, verdict in zip(streams, preflight(room, changes), strict=True)}
     return {key: verdict.reason for key, verdict in verdicts.items() if not verdict.fits}
 

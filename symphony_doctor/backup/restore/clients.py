@@ -6,9 +6,9 @@ from collections.abc import Iterable, Iterator
 from typing import Any
 
 from symphony_doctor.backup.restore.origins import AnyStream, Key, OriginIndex, upstreams
-from symphony_doctor.backup.restore.plan import RestorePlan, Situation
+from symphony_doctor.backup.restore.plan import RestorePlan, RestoreSituation
 from symphony_doctor.formats.nats.jwt_change import claims_of, issued_at, trusted_jwts
-from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.jetstream.client import JetStreamClient
 from symphony_doctor.jetstream.concurrency import for_each
 from symphony_doctor.jetstream.ledger import Servers
 from symphony_doctor.jetstream.resolvers import look_up
@@ -17,7 +17,7 @@ from symphony_doctor.model.keys import trusted_signers
 from symphony_doctor.model.policy import SYSTEM_BUCKETS
 
 
-async def read_imports(system: JetStream, situation: Situation) -> OriginIndex:
+async def read_imports(system: JetStreamClient, situation: RestoreSituation) -> OriginIndex:
     """Read the JWT imports of each account with a stream that mirrors or sources a stream of another account.
 
     Such a stream names its origin only by an API prefix, and the imports show which account is behind that prefix.
@@ -50,7 +50,9 @@ def _has_external_origin(stream: AnyStream) -> bool:
     return any(origin.get("external") for origin in upstreams(stream.config))
 
 
-async def client_notes(system: JetStream, situation: Situation, plan: RestorePlan, options: list[str]) -> list[str]:
+async def client_notes(
+    system: JetStreamClient, situation: RestoreSituation, plan: RestorePlan, options: list[str]
+) -> list[str]:
     """Return the lines of a restore's plan that name the clients to restart afterwards; none if no client is affected.
 
     A watcher waits for the sequence after the last one that it has seen, and a restored stream can end before that.
@@ -105,7 +107,9 @@ def _connection_line(account_name: str, connection: dict[str, Any]) -> str:
     return f"  {account_name}: {name} at {connection.get('ip')}:{connection.get('port')}"
 
 
-def _deliver_subjects(streams: Iterable[Key], situation: Situation, plan: RestorePlan) -> dict[str, set[str | None]]:
+def _deliver_subjects(
+    streams: Iterable[Key], situation: RestoreSituation, plan: RestorePlan
+) -> dict[str, set[str | None]]:
     """Return by account the deliver subjects of the consumers of some streams. Their subscribers read those streams.
 
     ``None`` in a set means that some reader cannot be identified by a subject: it has a pull consumer, or it has

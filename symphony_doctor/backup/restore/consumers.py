@@ -13,11 +13,11 @@ from typing import Any, Final
 
 from symphony_doctor.backup.restore.sources import wait_until_filled
 from symphony_doctor.formats.backup_manifest import SavedConsumer, SavedStream
-from symphony_doctor.formats.nats.api_responses import ConsumerInfo, Page
-from symphony_doctor.jetstream.client import JetStream, until
+from symphony_doctor.formats.nats.api_responses import ConsumerInfo, ListPage
+from symphony_doctor.jetstream.client import JetStreamClient, until
 from symphony_doctor.jetstream.errors import RequestFailed
 from symphony_doctor.polling import poll
-from symphony_doctor.safety.ledger import ConsumerCopy, Position
+from symphony_doctor.safety.ledger import ConsumerCopy, ConsumerPosition
 
 _ASSIGNMENT_SECONDS: Final = 20.0
 """Seconds in which a cluster assigns the consumers of an archive. It confirms the restore before that."""
@@ -28,11 +28,11 @@ _MAX_SKIPPED_MESSAGES: Final = 200_000
 _BATCH_MESSAGES: Final = 256
 _RESPONSE_SECONDS: Final = 30.0
 _POLL_SECONDS: Final = 0.05
-_START: Final = Position(0, 0)
+_START: Final = ConsumerPosition(0, 0)
 
 
 async def restore_consumers(
-    client: JetStream, saved: SavedStream, *, in_archive: int, last_seq: int, can_reset: bool
+    client: JetStreamClient, saved: SavedStream, *, in_archive: int, last_seq: int, can_reset: bool
 ) -> tuple[list[ConsumerCopy], list[str]]:
     """Make sure that a stream that was just loaded from a backup has every saved consumer at its saved position.
 
@@ -67,7 +67,7 @@ async def restore_consumers(
                 if can_reset:
                     await _replicate_position(client, saved, restored)
                 # expect no more than the acknowledgement floor: from NATS 2.15 on, a cluster saves only that
-                position = Position(ack_floor, consumer.deliveries) if saved.method == "snapshot" else _START
+                position = ConsumerPosition(ack_floor, consumer.deliveries) if saved.method == "snapshot" else _START
                 expected.append(_expected_consumer(consumer.name, consumer.config, position))
                 continue
             # the consumer is ahead of its stream, so it is replaced
@@ -81,7 +81,7 @@ async def restore_consumers(
     return expected, notes
 
 
-async def _wait_for_assignments(client: JetStream, saved: SavedStream, in_archive: int) -> set[str]:
+async def _wait_for_assignments(client: JetStreamClient, saved: SavedStream, in_archive: int) -> set[str]:
     """Return the names of a stream's consumers once those of its archive are assigned, or after a timeout.
 
     ``in_archive`` is the number of consumers in the archive. The wait also ends once all saved names are listed.
@@ -89,14 +89,14 @@ async def _wait_for_assignments(client: JetStream, saved: SavedStream, in_archiv
     saved_names = {consumer.name for consumer in saved.consumers}
     names: set[str] = set()
     async for _ in poll(_ASSIGNMENT_SECONDS, _POLL_SECONDS):
-        listed_names, _missing = await client.pages(f"$JS.API.CONSUMER.NAMES.{saved.name}", Page[str])
+        listed_names, _missing = await client.pages(f"$JS.API.CONSUMER.NAMES.{saved.name}", ListPage[str])
         names = set(listed_names)
         if len(names) >= in_archive or names >= saved_names:
             break
     return names
 
 
-async def _wait_for_consumer(client: JetStream, stream: str, name: str) -> ConsumerInfo | None:
+async def _wait_for_consumer(client: JetStreamClient, stream: str, name: str) -> ConsumerInfo | None:
     """Return an assigned consumer; ``None`` if it does not appear. Its servers learn of it after the meta leader."""
     find = partial(client.find_consumer, stream, name)
     if info := await until(find, _ASSIGNMENT_SECONDS, _POLL_SECONDS):
@@ -104,14 +104,14 @@ async def _wait_for_consumer(client: JetStream, stream: str, name: str) -> Consu
     return await find()
 
 
-def _expected_consumer(name: str, config: dict[str, Any], position: Position) -> ConsumerCopy:
+def _expected_consumer(name: str, config: dict[str, Any], position: ConsumerPosition) -> ConsumerCopy:
     """Return the state to expect on each replica of a consumer: delivered and acknowledged up to ``position``."""
     return ConsumerCopy(
         name=name, config=config, created="", delivered=position, acknowledged=position, leader="", members=()
     )
 
 
-async def _replicate_position(client: JetStream, saved: SavedStream, info: ConsumerInfo) -> None:
+async def _replicate_position(client: JetStreamClient, saved: SavedStream, info: ConsumerInfo) -> None:
     """Put the position of a replicated consumer in memory into its Raft log, by a reset to that position.
 
     A restore gives it to each replica only once, so a replica that restarts would begin at the first message.
@@ -123,7 +123,9 @@ async def _replicate_position(client: JetStream, saved: SavedStream, info: Consu
         await client.change(f"$JS.API.CONSUMER.RESET.{saved.name}.{info.name}", object)
 
 
-async def _create_at(client: JetStream, saved: SavedStream, consumer: SavedConsumer, ack_floor: int) -> dict[str, Any]:
+async def _create_at(
+    client: JetStreamClient, saved: SavedStream, consumer: SavedConsumer, ack_floor: int
+) -> dict[str, Any]:
     """Create a consumer that continues after the stream sequence ``ack_floor``, and return its configuration.
 
     Clients that declare their consumer are refused if its deliver policy has changed. So a start sequence is the last
@@ -162,7 +164,7 @@ def _can_fast_forward(saved: SavedStream, consumer_config: Mapping[str, Any], ac
     return ack_floor - saved.first_seq <= _MAX_SKIPPED_MESSAGES
 
 
-async def _acknowledge(client: JetStream, subject: str, config: Mapping[str, Any], count: int) -> None:
+async def _acknowledge(client: JetStreamClient, subject: str, config: Mapping[str, Any], count: int) -> None:
     """Move a pull consumer forward by fetching and acknowledging its next ``count`` messages, in batches.
 
     ``subject`` is ``STREAM.CONSUMER``, and ``config`` is the consumer's configuration. Raises ``RequestFailed`` if

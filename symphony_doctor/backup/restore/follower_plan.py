@@ -11,12 +11,12 @@ from msgspec.structs import replace
 from symphony_doctor.backup.restore import plan as plans
 from symphony_doctor.backup.restore.origins import AnyStream, Key, in_waves
 from symphony_doctor.backup.restore.plan import (
-    AccountStep,
+    AccountDecision,
     RestoreAction,
     RestorePlan,
-    Selection,
-    Situation,
-    StreamStep,
+    RestoreSelection,
+    RestoreSituation,
+    StreamDecision,
 )
 from symphony_doctor.formats.backup_manifest import SavedConsumer, SavedStream
 from symphony_doctor.jetstream.closing import restoring
@@ -25,7 +25,7 @@ from symphony_doctor.model.mirroring import Origins, Refill, is_system_view
 from symphony_doctor.model.server_versions import MIRROR_CHECKS_REVISIONS
 
 
-def whole_plan(situation: Situation, selection: Selection) -> RestorePlan:
+def whole_plan(situation: RestoreSituation, selection: RestoreSelection) -> RestorePlan:
     """Return the complete plan of a restore: for the selected streams, and for those that mirror or source them.
 
     A restored stream can end at an earlier sequence than before, so such a follower would skip new messages. The
@@ -45,7 +45,7 @@ def whole_plan(situation: Situation, selection: Selection) -> RestorePlan:
     return replace(plan, notes=(*plan.notes, *_side_effect_notes(plan)))
 
 
-def _all_account_names(situation: Situation, plan: RestorePlan) -> dict[str, str]:
+def _all_account_names(situation: RestoreSituation, plan: RestorePlan) -> dict[str, str]:
     """Return a unique name for each account of the backup and of the cluster. The public key is the fallback.
 
     The result is by public key. A name from the backup (``plan.names``) wins over one from the cluster. If accounts of
@@ -62,7 +62,7 @@ def _all_account_names(situation: Situation, plan: RestorePlan) -> dict[str, str
     return names
 
 
-def _sourcing_streams(situation: Situation, plan: RestorePlan) -> Iterator[StreamRecord]:
+def _sourcing_streams(situation: RestoreSituation, plan: RestorePlan) -> Iterator[StreamRecord]:
     """Yield the existing streams that stay, have received messages, and have a source that the plan restores."""
     restored = {step.saved.key for step in plan.streams if step.action.changes}
     for stream in situation.streams.values():
@@ -73,7 +73,7 @@ def _sourcing_streams(situation: Situation, plan: RestorePlan) -> Iterator[Strea
             yield stream
 
 
-def _was_recreated(situation: Situation, saved: SavedStream) -> bool:
+def _was_recreated(situation: RestoreSituation, saved: SavedStream) -> bool:
     """Tell whether a stream was created again, so that its sequences are unrelated to the saved ones.
 
     A stream that a restore has created does not count, nor does one that has a message from before the backup.
@@ -103,7 +103,7 @@ class _Rebuild(NamedTuple):
 class _MirrorPlanner:
     """Plans to rebuild each mirror of a stream that this run restores, or that an unfinished run has restored."""
 
-    def __init__(self, situation: Situation, selection: Selection, plan: RestorePlan) -> None:
+    def __init__(self, situation: RestoreSituation, selection: RestoreSelection, plan: RestorePlan) -> None:
         """Prepare to add to ``plan`` the mirrors that must be created again because their origins are restored."""
         self._situation = situation
         self._selection = selection
@@ -146,7 +146,7 @@ class _MirrorPlanner:
 
             accounts = {account for account, _ in steps}
             # the check needs a step for each account; a rebuild changes no JWT
-            account_steps = [AccountStep(account, RestoreAction.KEEP) for account in accounts]
+            account_steps = [AccountDecision(account, RestoreAction.KEEP) for account in accounts]
             checked_steps = plans.check_feasibility(self._situation, account_steps, future_cluster, steps, plan.version)
             for key, step in checked_steps.items():
                 is_required = not rebuilds[key].is_optional
@@ -192,7 +192,7 @@ class _MirrorPlanner:
             return None
         return live
 
-    def _new_rebuild(self, mirror: StreamRecord, origin: StreamStep) -> _Rebuild:
+    def _new_rebuild(self, mirror: StreamRecord, origin: StreamDecision) -> _Rebuild:
         """Decide how an existing mirror is rebuilt, given that this run restores its ``origin``.
 
         A rebuild deletes the mirror's messages. That needs no confirmation if the existing origin has them all, if
@@ -212,7 +212,7 @@ class _MirrorPlanner:
             is_optional=self._ends_within_backup(mirror, origin.saved),
         )
 
-    def _origin_has_all_messages(self, mirror: StreamRecord, origin: StreamStep) -> bool:
+    def _origin_has_all_messages(self, mirror: StreamRecord, origin: StreamDecision) -> bool:
         """Tell whether the existing origin is known to have every message of its mirror."""
         observed = self._situation.cluster.stream(*mirror.key)
         if observed is None or observed.state is None or origin.existing is None:
@@ -247,7 +247,7 @@ class _MirrorPlanner:
             return None  # the doctor was not allowed to delete it, so its owner did
         return recorded
 
-    def _plan_rebuild(self, key: Key, origin_key: Key, rebuild: _Rebuild) -> StreamStep:
+    def _plan_rebuild(self, key: Key, origin_key: Key, rebuild: _Rebuild) -> StreamDecision:
         """Return the step that deletes a mirror and creates it again, or that asks for the operator's confirmation.
 
         A mirror that is missing, or left over from an interrupted restore, is just created. Any other is saved and
@@ -257,20 +257,20 @@ class _MirrorPlanner:
         live = self._situation.streams.get(key)
         if not rebuild.is_allowed and not self._is_confirmed(key):
             reason = "This mirror can have the only copy of messages. If it stays, it skips new ones"
-            return StreamStep(
+            return StreamDecision(
                 rebuild.definition, RestoreAction.UNCONFIRMED, live, reason, confirm_with=self._plan.label(key)
             )
 
         open_mirror = self._stream_if_open(key)
         if open_mirror is None:
-            return StreamStep(rebuild.definition, RestoreAction.RESTORE, live)
+            return StreamDecision(rebuild.definition, RestoreAction.RESTORE, live)
         if _is_view(rebuild.definition):
             if self._is_saved_elsewhere(open_mirror, origin_key):
                 # this action replaces the view without saving a copy
-                return StreamStep(rebuild.definition, RestoreAction.REPLACE_EMPTY, live)
+                return StreamDecision(rebuild.definition, RestoreAction.REPLACE_EMPTY, live)
             # further views of this origin need to be saved only if they are ahead of this one
             self._saved_view_ends[origin_key] = open_mirror.last
-        return StreamStep(rebuild.definition, RestoreAction.REPLACE, live)
+        return StreamDecision(rebuild.definition, RestoreAction.REPLACE, live)
 
     def _is_saved_elsewhere(self, view: StreamRecord, origin_key: Key) -> bool:
         """Tell whether the plan already saves the origin of a view, or another view that has copied at least as much.
@@ -349,7 +349,7 @@ def _restored_stream_notes(plan: RestorePlan) -> Iterator[str]:
             yield f"Stream {plan.label(key)} loses consumers that are not in the backup: {', '.join(lost_names)}."
 
 
-def _is_mirror_ahead_of_origin(saved: SavedStream, plan: RestorePlan, steps: dict[Key, StreamStep]) -> bool:
+def _is_mirror_ahead_of_origin(saved: SavedStream, plan: RestorePlan, steps: dict[Key, StreamDecision]) -> bool:
     """Tell whether a stream is a mirror whose archive ends later than that of its origin, which ``steps`` restore."""
     # for a stream that is not a mirror, this key matches no step
     origin_key = plan.index.find(saved.account, saved.config.get("mirror") or {})
@@ -357,7 +357,7 @@ def _is_mirror_ahead_of_origin(saved: SavedStream, plan: RestorePlan, steps: dic
     return bool(saved.archive) and is_ahead
 
 
-def _unsaved_consumers(step: StreamStep) -> list[str]:
+def _unsaved_consumers(step: StreamDecision) -> list[str]:
     """Return the names of the existing stream's durable consumers that the backup does not have."""
     if step.existing is None:
         return []

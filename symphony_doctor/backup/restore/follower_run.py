@@ -12,8 +12,8 @@ from msgspec.structs import replace
 
 from symphony_doctor.backup.restore.history import MIRROR, Recorder
 from symphony_doctor.backup.restore.origins import AnyStream, Key, in_waves
-from symphony_doctor.backup.restore.plan import RestorePlan, StreamStep
-from symphony_doctor.backup.restore.result import Result
+from symphony_doctor.backup.restore.plan import RestorePlan, StreamDecision
+from symphony_doctor.backup.restore.result import RestoreResult
 from symphony_doctor.backup.restore.sources import (
     last_copied,
     may_lag,
@@ -23,11 +23,11 @@ from symphony_doctor.backup.restore.sources import (
     with_equivalent_filters,
     with_starts,
 )
-from symphony_doctor.backup.restore.stream import SUBJECTS, Loaded
-from symphony_doctor.changes.temporary_keys import AccountClients, Login
+from symphony_doctor.backup.restore.stream import SUBJECTS, LoadedStream
+from symphony_doctor.changes.temporary_keys import AccountClients, RenewableLogin
 from symphony_doctor.formats.backup_manifest import SavedStream
 from symphony_doctor.formats.nats.api_responses import Config, StreamInfo
-from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.jetstream.client import JetStreamClient
 from symphony_doctor.jetstream.errors import FAILURES, RequestFailed
 from symphony_doctor.model.action import Access
 from symphony_doctor.model.server_versions import SOURCE_MOVES_BACK, SOURCE_POSITIONS
@@ -63,11 +63,11 @@ class _RestoredOrigin(msgspec.Struct, frozen=True):
         return self.has_position(position) and stored_seq <= self.last_seq and not may_repeat
 
 
-class Following:
+class FollowerHandler:
     """Orders the mirrors of one restore, and keeps the positions of sources. Its requests raise ``RequestFailed``."""
 
     def __init__(
-        self, backup: Backup, plan: RestorePlan, clients: AccountClients, recorder: Recorder, result: Result
+        self, backup: Backup, plan: RestorePlan, clients: AccountClients, recorder: Recorder, result: RestoreResult
     ) -> None:
         """Prepare to handle the followers in one restore: the streams that mirror or source a restored stream."""
         self._backup = backup
@@ -77,7 +77,7 @@ class Following:
         self._result = result
         self._update_lock = asyncio.Lock()
         """serializes the updates of followers, because several origins of one can be restored at once"""
-        self._logins = dict[str, Login]()
+        self._logins = dict[str, RenewableLogin]()
         """the logins to the followers' accounts, by public key; they last for the whole restore"""
         self._planned = {step.saved.key: step.saved for step in plan.streams if step.action.changes}
         """the saved streams that the plan restores"""
@@ -96,7 +96,7 @@ class Following:
         self.sourced = frozenset(sourced)
         """the streams that are a source of another one"""
 
-    def log_in(self, account: str) -> AbstractAsyncContextManager[Login]:
+    def log_in(self, account: str) -> AbstractAsyncContextManager[RenewableLogin]:
         """Log in to an account, or reuse the login of ``prepare``: an account can have only one temporary key."""
         login = self._logins.get(account)
         return nullcontext(login) if login else self._clients.log_in(Access(account, SUBJECTS))
@@ -136,7 +136,7 @@ class Following:
             )
         self._recorder.journal.append(*entries)
 
-    def rounds(self) -> Iterator[list[StreamStep]]:
+    def rounds(self) -> Iterator[list[StreamDecision]]:
         """Yield the plan's stream steps in rounds, so that a mirror is rebuilt only after its origin is restored.
 
         The caller must finish a round before it takes the next, because each depends on the results so far. It omits
@@ -168,7 +168,7 @@ class Following:
                     round_by_stream[key] += 1
         return round_by_stream
 
-    async def move_sources(self, origin: SavedStream, loaded: Loaded | None = None) -> None:
+    async def move_sources(self, origin: SavedStream, loaded: LoadedStream | None = None) -> None:
         """Make each existing stream that sources ``origin`` continue at the right message when that origin is restored.
 
         Without this, such a stream could skip messages or copy them twice. Which moment is right for the change
@@ -193,7 +193,9 @@ class Following:
         """Tell whether a stream is not that of the plan, but the copy of a replaced one, loaded after a failure."""
         return saved is not self._planned.get(saved.key)
 
-    async def _move_follower(self, client: JetStream, key: Key, origin: SavedStream, loaded: Loaded | None) -> None:
+    async def _move_follower(
+        self, client: JetStreamClient, key: Key, origin: SavedStream, loaded: LoadedStream | None
+    ) -> None:
         """Update the sources of the existing stream ``key``, so that it skips and repeats no message of ``origin``.
 
         That origin is being restored. A source's position is the origin's sequence up to which it has copied. The
@@ -247,7 +249,7 @@ class Following:
                 # the starts are needed only until the sources have used them
                 await remove_starts(client, info.config, start_by_index, is_new_server=is_new_server)
 
-    def _describe_origin(self, origin: SavedStream, loaded: Loaded | None) -> _RestoredOrigin:
+    def _describe_origin(self, origin: SavedStream, loaded: LoadedStream | None) -> _RestoredOrigin:
         """Return the facts about an origin that decide where sources continue. ``loaded`` is set after its load."""
         is_rollback = self._is_rollback(origin)
         return _RestoredOrigin(
@@ -256,7 +258,7 @@ class Following:
             may_have_moved_back=is_rollback and self._plan.version in SOURCE_MOVES_BACK,
         )
 
-    async def before_opening(self, client: JetStream, loaded: Loaded) -> Config:
+    async def before_opening(self, client: JetStreamClient, loaded: LoadedStream) -> Config:
         """Return the configuration that opens a restored stream to clients, after preparing the streams around it.
 
         A mirror first copies its origin. The existing streams that source this one are then set to continue at the
@@ -278,7 +280,7 @@ class Following:
         self._opened_with[saved.key] = (config, starts)
         return with_starts(config, starts)
 
-    async def _wait_for_mirror(self, client: JetStream, mirror: SavedStream) -> None:
+    async def _wait_for_mirror(self, client: JetStreamClient, mirror: SavedStream) -> None:
         """Wait until a newly created mirror has copied its origin, if that origin was restored."""
         origin_key = self._plan.index.origins(mirror)[0]
         is_origin_restored = mirror.key in self._plan.mirrors or origin_key in self._loaded_last_seq
@@ -292,7 +294,9 @@ class Following:
         min_messages = mirror.messages if copies_whole_bucket else 0
         await wait_until_filled(client, mirror.name, last_seq, min_messages)
 
-    async def _resume_sources(self, client: JetStream, loaded: Loaded) -> tuple[list[Config], dict[int, int]]:
+    async def _resume_sources(
+        self, client: JetStreamClient, loaded: LoadedStream
+    ) -> tuple[list[Config], dict[int, int]]:
         """Work out how the sources of a restored stream continue where they were when it was saved.
 
         Return the stream's sources, some of them changed, and the start sequences that they need, by a source's index.
@@ -355,7 +359,7 @@ class Following:
         state = json.loads(self._backup.read(saved.meta))["state"]
         return {**source, "opt_start_time": state.get("last_ts")}
 
-    async def after_opening(self, client: JetStream, loaded: Loaded) -> list[str]:
+    async def after_opening(self, client: JetStreamClient, loaded: LoadedStream) -> list[str]:
         """Remove the temporary start sequences from the sources of a restored stream, now that it is open to clients.
 
         ``before_opening`` has added them, so that the sources continue at their saved positions. Return a note for

@@ -15,13 +15,13 @@ from symphony_doctor.backup.restore.plan import (
     OtherCopy,
     RestoreAction,
     RestorePlan,
-    Selection,
-    Situation,
+    RestoreSelection,
+    RestoreSituation,
     is_saved_cluster,
 )
 from symphony_doctor.formats.backup_manifest import BadBackupError, SavedStream
 from symphony_doctor.jetstream.server_reports import StreamRecord
-from symphony_doctor.sources.backups import Backup, is_fuller, other_backups
+from symphony_doctor.sources.backups import Backup, has_lost_messages_since, other_backups
 
 
 def lacks_messages(backup: Backup, saved: SavedStream, live: StreamRecord) -> bool | None:
@@ -142,7 +142,9 @@ def _has_expired(backup: Backup, saved: SavedStream, time_field: Literal["first_
     return False
 
 
-def with_other_copies(backup: Backup, plan: RestorePlan, situation: Situation, selection: Selection) -> RestorePlan:
+def with_other_copies(
+    backup: Backup, plan: RestorePlan, situation: RestoreSituation, selection: RestoreSelection
+) -> RestorePlan:
     """Return the plan with ``other_copies``: the streams of other backups that have data which ``backup`` lacks.
 
     The plan offers them to the operator. Each selected stream gets at most two: one from a newer backup, and a fuller
@@ -164,7 +166,9 @@ def with_other_copies(backup: Backup, plan: RestorePlan, situation: Situation, s
 class _CopyFinder:
     """The rules for which streams of other backups are offered beside the plan that restores the chosen backup."""
 
-    def __init__(self, backup: Backup, plan: RestorePlan, situation: Situation, selection: Selection) -> None:
+    def __init__(
+        self, backup: Backup, plan: RestorePlan, situation: RestoreSituation, selection: RestoreSelection
+    ) -> None:
         self._backup = backup
         self._plan = plan
         self._situation = situation
@@ -200,7 +204,7 @@ class _CopyFinder:
             return False
         if is_newer:
             return copy.last_seq > 0 and copy.last_seq != step.saved.last_seq
-        return is_fuller(copy, step.saved)
+        return has_lost_messages_since(copy, step.saved)
 
     def _is_wanted(self, copy: SavedStream, *, is_newer: bool) -> bool:
         """Tell whether the operator presumably wants the data of a stream from another backup.
@@ -215,7 +219,7 @@ class _CopyFinder:
         return self._wants_older_data and not gets_messages
 
 
-def _cluster_lacks(backup: Backup, saved: SavedStream, situation: Situation) -> bool | None:
+def _cluster_lacks(backup: Backup, saved: SavedStream, situation: RestoreSituation) -> bool | None:
     """Tell whether the cluster lacks a saved stream or some of its messages; ``None`` if that is unknown."""
     live = situation.streams.get(saved.key)
     if live is None or live.last < saved.last_seq:

@@ -20,7 +20,7 @@ MIRROR: Final = "backup.record-mirror"
 NODE: Final = "backup.restore-node"
 
 
-class History(Struct, frozen=True):
+class RestoreHistory(Struct, frozen=True):
     """Earlier restores of one backup.
 
     ``streams`` has the server's time at which each stream was complete. ``unfinished`` are those of runs that were
@@ -37,7 +37,7 @@ class History(Struct, frozen=True):
     """the definitions of the mirrors that unfinished runs had to rebuild, and whether they were allowed to"""
 
     @classmethod
-    def read(cls, entries: Iterable[JournalEntry], backup: str) -> History:
+    def read(cls, entries: Iterable[JournalEntry], backup: str) -> RestoreHistory:
         """Return what earlier restores of a backup have done, according to the ``entries`` of the journal.
 
         ``backup`` is the backup's ID. Its completed steps count. Uploads and replacements of streams that have not
@@ -60,7 +60,7 @@ class History(Struct, frozen=True):
 
 
 class _HistoryReader(Struct):
-    """The fields of a ``History`` while the journal is read, from its oldest entry to its newest."""
+    """The fields of a ``RestoreHistory`` while the journal is read, from its oldest entry to its newest."""
 
     streams: dict[Key, str] = {}
     unfinished: set[Key] = set()

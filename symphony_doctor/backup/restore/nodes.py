@@ -24,7 +24,7 @@ OUTSIDE: Final = "restored-outside"
 """The folder for files that were not in the node's directory. The backup never chooses a path outside the target."""
 
 
-class State(StrEnum):
+class TargetFileState(StrEnum):
     """The state of a file in the target directory, compared with the saved file."""
 
     ABSENT = "absent"
@@ -33,12 +33,12 @@ class State(StrEnum):
     DIFFERENT = "different"
 
 
-class FileStep(Struct, frozen=True):
+class FileDecision(Struct, frozen=True):
     """A file to restore. ``path`` is relative to the target, and ``origin`` was its path on the node."""
 
     path: str
     origin: str
-    state: State
+    state: TargetFileState
     content: bytes
 
     @property
@@ -49,7 +49,7 @@ class FileStep(Struct, frozen=True):
     @property
     def changes(self) -> bool:
         """Tell whether the file is written."""
-        return self.state in {State.ABSENT, State.DIFFERENT}
+        return self.state in {TargetFileState.ABSENT, TargetFileState.DIFFERENT}
 
     def __repr__(self) -> str:
         """Return a representation without secrets."""
@@ -86,7 +86,7 @@ def target_path(node: SavedNode, origin: str) -> str:
 
 async def plan_files(
     backup: Backup, node: SavedNode, content_by_member: Mapping[str, bytes], shell: NodeShell
-) -> list[FileStep]:
+) -> list[FileDecision]:
     """Return a step for each saved file of a node, with the path to restore it to and the state of that path.
 
     The files go to the node directory of ``shell``. ``content_by_member`` has their decrypted content. A further
@@ -101,13 +101,13 @@ async def plan_files(
         if is_main_config and path.startswith(f"{OUTSIDE}/"):
             path = file.role
         existing = await shell.read(shell.path(path))
-        steps[path] = FileStep(path, file.origin, _compare_content(existing, content), content)
+        steps[path] = FileDecision(path, file.origin, _compare_content(existing, content), content)
     if jwt_step := await _plan_system_jwt(backup, node, shell):
         steps[jwt_step.path] = jwt_step
     return list(steps.values())
 
 
-async def _plan_system_jwt(backup: Backup, node: SavedNode, shell: NodeShell) -> FileStep | None:
+async def _plan_system_jwt(backup: Backup, node: SavedNode, shell: NodeShell) -> FileDecision | None:
     """Return the step that writes the system account's saved JWT to a node's resolver directory.
 
     The node needs it because nats.config preloads only the first JWT of that account, which lacks the signing keys
@@ -126,14 +126,14 @@ async def _plan_system_jwt(backup: Backup, node: SavedNode, shell: NodeShell) ->
     path = target_path(node, origin)
     existing = await shell.read(shell.path(path))
     if existing and _is_newer_jwt(existing, content):
-        return FileStep(path, origin, State.NEWER, content)
-    return FileStep(path, origin, _compare_content(existing, content), content)
+        return FileDecision(path, origin, TargetFileState.NEWER, content)
+    return FileDecision(path, origin, _compare_content(existing, content), content)
 
 
-def _compare_content(existing: bytes | None, saved: bytes) -> State:
+def _compare_content(existing: bytes | None, saved: bytes) -> TargetFileState:
     if existing is None:
-        return State.ABSENT
-    return State.SAME if existing == saved else State.DIFFERENT
+        return TargetFileState.ABSENT
+    return TargetFileState.SAME if existing == saved else TargetFileState.DIFFERENT
 
 
 def _is_newer_jwt(existing: bytes, saved: bytes) -> bool:
@@ -143,7 +143,7 @@ def _is_newer_jwt(existing: bytes, saved: bytes) -> bool:
         return False
 
 
-async def write_files(steps: Sequence[FileStep], shell: NodeShell, suffix: str) -> None:
+async def write_files(steps: Sequence[FileDecision], shell: NodeShell, suffix: str) -> None:
     """Write the files that are absent or different. A replaced file is kept with the suffix. Raises ``NodeFailed``."""
     to_write = [step for step in steps if step.changes]
     folders = {shell.path(posixpath.dirname(step.path)) for step in to_write}

@@ -13,10 +13,10 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from symphony_doctor.backup.restore.capacity import fit_streams
-from symphony_doctor.backup.restore.history import History
+from symphony_doctor.backup.restore.history import RestoreHistory
 from symphony_doctor.backup.restore.origins import Key, OriginIndex
 from symphony_doctor.errors import InputError, UsageError
-from symphony_doctor.formats.backup_manifest import Manifest, Omission, SavedStream
+from symphony_doctor.formats.backup_manifest import BackupManifest, Omission, SavedStream
 from symphony_doctor.formats.nats.jwt import Jwt, untimely
 from symphony_doctor.formats.nats.jwt_change import issued_at
 from symphony_doctor.jetstream.closing import is_replacing, restoring
@@ -53,7 +53,7 @@ class RestoreAction(StrEnum):
         return self in {RestoreAction.RESTORE, RestoreAction.REPLACE_EMPTY, RestoreAction.REPLACE}
 
 
-class Selection(Struct, frozen=True):
+class RestoreSelection(Struct, frozen=True):
     """The options of a restore. No ``accounts`` or ``streams`` means all."""
 
     accounts: tuple[str, ...] = ()
@@ -62,7 +62,7 @@ class Selection(Struct, frozen=True):
     deleted_accounts: bool = False
 
 
-class AccountStep(Struct, frozen=True):
+class AccountDecision(Struct, frozen=True):
     """The decision for the JWT of an account."""
 
     key: str
@@ -71,7 +71,7 @@ class AccountStep(Struct, frozen=True):
     jwt: Jwt | None = None
 
 
-class StreamStep(Struct, frozen=True):
+class StreamDecision(Struct, frozen=True):
     """The decision for a stream. ``existing`` is the stream of that name in the cluster."""
 
     saved: SavedStream
@@ -106,8 +106,8 @@ class RestorePlan(Struct, frozen=True):
 
     backup: str
     names: Mapping[str, str]
-    accounts: tuple[AccountStep, ...]
-    streams: tuple[StreamStep, ...]
+    accounts: tuple[AccountDecision, ...]
+    streams: tuple[StreamDecision, ...]
     followers: tuple[StreamRecord, ...]
     """the streams that stay, and have a restored source"""
     notes: tuple[str, ...]
@@ -145,33 +145,33 @@ class RestorePlan(Struct, frozen=True):
         return f"{self.names.get(account, account)}/{stream}"
 
 
-class Situation(Struct, frozen=True):
+class RestoreSituation(Struct, frozen=True):
     """The evidence for a plan.
 
     ``cluster`` is as observed, and ``streams`` are those that its servers report. ``jwts`` are those of the backup.
-    ``deleted`` are the accounts that a resolver's directory records as deleted. ``obstacle`` returns why the doctor
+    ``deleted`` are the accounts that a resolver's directory records as deleted. ``refusal`` returns why the doctor
     cannot log in to an account of a cluster. ``lacks_data`` marks the streams that have lost saved data;
     ``None`` means unknown.
     """
 
-    manifest: Manifest
+    manifest: BackupManifest
     jwts: Mapping[str, Jwt]
     cluster: Cluster
     streams: Mapping[Key, StreamRecord]
-    history: History
+    history: RestoreHistory
     deleted: frozenset[str]
-    obstacle: Callable[[str, Cluster], str]
+    refusal: Callable[[str, Cluster], str]
     lacks_data: Mapping[Key, bool | None] = {}
     index: OriginIndex = OriginIndex()
     gaps: Mapping[Key, str] = {}
 
 
-def backup_id(manifest: Manifest) -> str:
+def backup_id(manifest: BackupManifest) -> str:
     """Return the name of a backup in the journal and in stream metadata. Renaming the folder does not change it."""
     return manifest.started_at.isoformat()
 
 
-def account_names(manifest: Manifest) -> dict[str, str]:
+def account_names(manifest: BackupManifest) -> dict[str, str]:
     """Return the name of each account; its public key if the name is missing or not unique."""
     name_counts = Counter(account.name for account in manifest.accounts)
     names = {}
@@ -181,7 +181,7 @@ def account_names(manifest: Manifest) -> dict[str, str]:
     return names
 
 
-def select(manifest: Manifest, selection: Selection) -> tuple[list[str], list[SavedStream]]:
+def select(manifest: BackupManifest, selection: RestoreSelection) -> tuple[list[str], list[SavedStream]]:
     """Return the public keys of the accounts and the saved streams that ``--account`` and ``--stream`` select.
 
     Without these options, everything is selected. With ``--stream``, only the accounts of those streams are. Raises
@@ -195,14 +195,14 @@ def select(manifest: Manifest, selection: Selection) -> tuple[list[str], list[Sa
     return list(dict.fromkeys(stream.account for stream in named_streams)), named_streams
 
 
-def _selected_accounts(manifest: Manifest, selection: Selection) -> Collection[str]:
+def _selected_accounts(manifest: BackupManifest, selection: RestoreSelection) -> Collection[str]:
     """Return the public keys of the accounts that ``--account`` names, or else of all; in order, each once."""
     if selection.accounts:
         return dict.fromkeys(_find_account_key(manifest, name) for name in selection.accounts)
     return dict.fromkeys(account.id for account in manifest.accounts)
 
 
-def _named_streams(streams: list[SavedStream], selection: Selection) -> list[SavedStream]:
+def _named_streams(streams: list[SavedStream], selection: RestoreSelection) -> list[SavedStream]:
     """Return the streams that ``--stream`` names. Raises ``UsageError`` for a name that is unknown or ambiguous."""
     if not selection.accounts:
         # the name of a system bucket means that bucket, and not the users' mirrors of it
@@ -218,7 +218,7 @@ def _without_system_bucket_mirrors(streams: list[SavedStream]) -> list[SavedStre
     return [stream for stream in streams if stream.archive or stream.name not in system_buckets]
 
 
-def _find_account_key(manifest: Manifest, name: str) -> str:
+def _find_account_key(manifest: BackupManifest, name: str) -> str:
     """Return the public key of the one saved account with this key or name. Raises ``UsageError``."""
     keys = [account.id for account in manifest.accounts if account.id == name]
     if not keys:
@@ -241,7 +241,7 @@ def _check_stream_name(name: str, streams: Sequence[SavedStream], *, is_account_
         raise UsageError(f"--stream: {len(matches)} accounts have a stream {name}. Select one with --account")
 
 
-def require_same_installation(manifest: Manifest, cluster: Cluster) -> None:
+def require_same_installation(manifest: BackupManifest, cluster: Cluster) -> None:
     """Raise ``InputError`` unless the cluster is known to have the identity of the backup."""
     operators = operator_keys(cluster)
     system = system_account(cluster)
@@ -274,7 +274,7 @@ def needs_new_server(saved: SavedStream, version: str) -> bool:
     return has_new_format and version not in NEW_ARCHIVES
 
 
-def with_pushed(cluster: Cluster, steps: Collection[AccountStep]) -> Cluster:
+def with_pushed(cluster: Cluster, steps: Collection[AccountDecision]) -> Cluster:
     """Return the cluster as it will be after the saved account JWTs are pushed."""
     accounts = {account.key: account for account in cluster.accounts}
     for step in steps:
@@ -301,7 +301,7 @@ def is_original(saved: SavedStream, existing: StreamRecord) -> bool:
     return seconds is not None and abs(seconds) <= 1
 
 
-def is_restored(history: History, existing: StreamRecord) -> bool:
+def is_restored(history: RestoreHistory, existing: StreamRecord) -> bool:
     """Tell whether an earlier run has restored this stream, and it was not created again since.
 
     ``history.streams`` has the time at which each restore was complete.
@@ -310,7 +310,7 @@ def is_restored(history: History, existing: StreamRecord) -> bool:
     return seconds is not None and seconds >= 0
 
 
-def is_saved_cluster(situation: Situation) -> bool:
+def is_saved_cluster(situation: RestoreSituation) -> bool:
     """Tell whether the cluster is the one that was saved: it still has the original of a saved stream.
 
     An account that such a cluster lacks was deleted, and not lost with the nodes.
@@ -325,7 +325,7 @@ def is_saved_cluster(situation: Situation) -> bool:
     return False
 
 
-def make_plan(situation: Situation, selection: Selection) -> RestorePlan:
+def make_plan(situation: RestoreSituation, selection: RestoreSelection) -> RestorePlan:
     """Decide for each selected account and stream of a backup whether it is restored, replaced, kept or refused.
 
     The accounts come first, because their JWTs set the limits for the streams. Each stream is then judged by the
@@ -372,7 +372,7 @@ def _is_system_bucket(stream: SavedStream) -> bool:
 
 
 def _selected_omissions(
-    situation: Situation, selection: Selection, account_keys: Collection[str]
+    situation: RestoreSituation, selection: RestoreSelection, account_keys: Collection[str]
 ) -> tuple[Omission, ...]:
     """Return the selected streams and accounts that could not be saved in the backup, and that the cluster lacks too.
 
@@ -393,7 +393,9 @@ def _selected_omissions(
     return tuple(omissions)
 
 
-def _plan_account(situation: Situation, selection: Selection, key: str, *, is_same_cluster: bool) -> AccountStep:
+def _plan_account(
+    situation: RestoreSituation, selection: RestoreSelection, key: str, *, is_same_cluster: bool
+) -> AccountDecision:
     """Decide whether to push the saved JWT of an account. A newer JWT in the cluster is never replaced.
 
     The saved JWT is pushed only if it is trusted, and the cluster has an older one or none. As an exception, the system
@@ -405,8 +407,8 @@ def _plan_account(situation: Situation, selection: Selection, key: str, *, is_sa
     current = newest_token(key, cluster)
     if saved is None:
         if current is None:
-            return AccountStep(key, RestoreAction.REFUSE, "The backup does not contain its JWT")
-        return AccountStep(key, RestoreAction.KEEP)
+            return AccountDecision(key, RestoreAction.REFUSE, "The backup does not contain its JWT")
+        return AccountDecision(key, RestoreAction.KEEP)
 
     # the cluster's JWT is at least as new as the saved one
     if current is not None and (current.issued_at or 0) >= issued_at(saved):
@@ -414,7 +416,7 @@ def _plan_account(situation: Situation, selection: Selection, key: str, *, is_sa
 
     if not _is_trusted_jwt(saved, key, cluster):
         action = RestoreAction.KEEP if current else RestoreAction.REFUSE
-        return AccountStep(key, action, "The cluster's operator has not signed the saved JWT")
+        return AccountDecision(key, action, "The cluster's operator has not signed the saved JWT")
     if current is not None:
         return _plan_outdated_account(situation, key, current, saved)
     return _plan_missing_account(situation, selection, key, saved, is_same_cluster=is_same_cluster)
@@ -425,7 +427,7 @@ def _is_trusted_jwt(jwt: Jwt, account: str, cluster: Cluster) -> bool:
     return bool(jwt.signature_valid) and jwt.subject == account and jwt.issuer in trusted_signers(cluster)
 
 
-def _plan_up_to_date_account(cluster: Cluster, key: str, current: Token, saved: Jwt) -> AccountStep:
+def _plan_up_to_date_account(cluster: Cluster, key: str, current: Token, saved: Jwt) -> AccountDecision:
     """Keep an account whose JWT is at least as new as the saved one, unless a server lacks the system account's JWT.
 
     A node that got no copy of the system account's JWT has started with the older one in nats.config. If the saved
@@ -434,42 +436,42 @@ def _plan_up_to_date_account(cluster: Cluster, key: str, current: Token, saved: 
     is_same_jwt = current.token_id == saved.jti and current.issued_at == saved.issued_at
     is_current_system_jwt = is_same_jwt and key == system_account(cluster)
     if is_current_system_jwt and _any_server_has_older_jwt(cluster, key, current.issued_at or 0):
-        return AccountStep(key, RestoreAction.REPLACE, jwt=saved)
-    return AccountStep(key, RestoreAction.KEEP)
+        return AccountDecision(key, RestoreAction.REPLACE, jwt=saved)
+    return AccountDecision(key, RestoreAction.KEEP)
 
 
-def _plan_outdated_account(situation: Situation, key: str, current: Token, saved: Jwt) -> AccountStep:
+def _plan_outdated_account(situation: RestoreSituation, key: str, current: Token, saved: Jwt) -> AccountDecision:
     """Replace an account's JWT by the newer saved one, unless that drops a system signing key or a later revocation."""
     dropped_keys = set(current.signing_keys) - set(saved.signing_keys)
     if key == system_account(situation.cluster) and dropped_keys:
-        return AccountStep(key, RestoreAction.KEEP, "The saved JWT lacks a signing key that is in use")
+        return AccountDecision(key, RestoreAction.KEEP, "The saved JWT lacks a signing key that is in use")
     # adding a signing key advances a JWT's issue time by a second, so the saved JWT can seem newer than one with a
     # revocation from after the backup
     backup_started_at = situation.manifest.started_at.timestamp()
     dropped_revocations = set(current.revocations) - set(saved.revocations)
     if any(revoked_at + 1 > backup_started_at for _, revoked_at in dropped_revocations):
-        return AccountStep(key, RestoreAction.KEEP, "The saved JWT lacks a later revocation")
-    return AccountStep(key, RestoreAction.REPLACE, jwt=saved)
+        return AccountDecision(key, RestoreAction.KEEP, "The saved JWT lacks a later revocation")
+    return AccountDecision(key, RestoreAction.REPLACE, jwt=saved)
 
 
 def _plan_missing_account(
-    situation: Situation, selection: Selection, key: str, saved: Jwt, *, is_same_cluster: bool
-) -> AccountStep:
+    situation: RestoreSituation, selection: RestoreSelection, key: str, saved: Jwt, *, is_same_cluster: bool
+) -> AccountDecision:
     """Plan an account whose JWT the cluster lacks. If it was deleted on purpose, it is restored only on request.
 
     ``is_same_cluster`` means that this is the cluster that was saved, and not new nodes.
     """
     if not _was_deleted(situation, key, is_same_cluster=is_same_cluster):
-        return AccountStep(key, RestoreAction.RESTORE, jwt=saved)
+        return AccountDecision(key, RestoreAction.RESTORE, jwt=saved)
     # together with --stream, as in a printed remedy, --account only identifies the stream
     is_whole_account_selected = selection.accounts and not selection.streams
     if selection.deleted_accounts or is_whole_account_selected:
-        return AccountStep(key, RestoreAction.RESTORE, "It was deleted after the backup", saved)
+        return AccountDecision(key, RestoreAction.RESTORE, "It was deleted after the backup", saved)
     reason = "It was deleted after the backup. To restore it, use --deleted-accounts"
-    return AccountStep(key, RestoreAction.UNCONFIRMED, reason)
+    return AccountDecision(key, RestoreAction.UNCONFIRMED, reason)
 
 
-def _was_deleted(situation: Situation, key: str, *, is_same_cluster: bool) -> bool:
+def _was_deleted(situation: RestoreSituation, key: str, *, is_same_cluster: bool) -> bool:
     """Tell whether an account without a JWT in the cluster was deleted, as opposed to lost with the nodes.
 
     It was not if any resolver still lists it. Otherwise it was if a resolver records the deletion, if the nodes are
@@ -496,7 +498,7 @@ def _any_server_has_older_jwt(cluster: Cluster, key: str, timestamp: int) -> boo
     return False
 
 
-def _plan_stream(situation: Situation, selection: Selection, saved: SavedStream) -> StreamStep:
+def _plan_stream(situation: RestoreSituation, selection: RestoreSelection, saved: SavedStream) -> StreamDecision:
     """Decide what a restore does with a saved stream, given the existing stream of its name.
 
     The result is preliminary: the operator's confirmations and the limits are applied later. An existing stream is
@@ -505,16 +507,16 @@ def _plan_stream(situation: Situation, selection: Selection, saved: SavedStream)
     existing = situation.streams.get(saved.key)
     # the stream is missing, or only the remains of an interrupted restore exist
     if existing is None or restoring(existing.config):
-        return StreamStep(saved, RestoreAction.RESTORE, existing)
+        return StreamDecision(saved, RestoreAction.RESTORE, existing)
     # the backup has no messages of a mirror in memory, so the existing one is at least as good
     if saved.method == "definition":
-        return StreamStep(saved, RestoreAction.KEEP, existing)
+        return StreamDecision(saved, RestoreAction.KEEP, existing)
     return _plan_existing_stream(situation, saved, existing, is_selected_by_name=bool(selection.streams))
 
 
 def _plan_existing_stream(
-    situation: Situation, saved: SavedStream, existing: StreamRecord, *, is_selected_by_name: bool
-) -> StreamStep:
+    situation: RestoreSituation, saved: SavedStream, existing: StreamRecord, *, is_selected_by_name: bool
+) -> StreamDecision:
     """Decide whether an existing stream is up to date, is replaced as empty, or needs a confirmation to be replaced.
 
     ``is_selected_by_name`` means that the operator has named the stream with ``--stream``.
@@ -524,7 +526,7 @@ def _plan_existing_stream(
     was_just_restored = saved.key in situation.history.unfinished
     # with --stream, an emptied stream is replaced even if its last sequence is up to date
     if is_selected_by_name and was_emptied and not was_just_restored:
-        return StreamStep(saved, RestoreAction.REPLACE_EMPTY, existing)
+        return StreamDecision(saved, RestoreAction.REPLACE_EMPTY, existing)
 
     has_reached_saved_end = existing.last >= saved.last_seq
     if has_reached_saved_end:
@@ -535,8 +537,8 @@ def _plan_existing_stream(
             return _plan_up_to_date_stream(situation, saved, existing, was_restored=was_restored)
 
     if has_nothing_to_lose:
-        return StreamStep(saved, RestoreAction.REPLACE_EMPTY, existing)
-    return StreamStep(saved, RestoreAction.UNCONFIRMED, existing, _describe_counts(saved, existing))
+        return StreamDecision(saved, RestoreAction.REPLACE_EMPTY, existing)
+    return StreamDecision(saved, RestoreAction.UNCONFIRMED, existing, _describe_counts(saved, existing))
 
 
 def _is_certainly_empty(stream: StreamRecord) -> bool:
@@ -549,8 +551,8 @@ def _is_certainly_empty(stream: StreamRecord) -> bool:
 
 
 def _plan_up_to_date_stream(
-    situation: Situation, saved: SavedStream, existing: StreamRecord, *, was_restored: bool
-) -> StreamStep:
+    situation: RestoreSituation, saved: SavedStream, existing: StreamRecord, *, was_restored: bool
+) -> StreamDecision:
     """Decide on an existing stream that has reached the last saved sequence. Normally, the restore keeps it.
 
     If it has certainly lost saved messages, or lacks a saved permanent consumer, its replacement is offered for the
@@ -561,14 +563,14 @@ def _plan_up_to_date_stream(
     lost_consumers = _lost_consumers(saved, existing)
     if not lacks_data and not lost_consumers:
         reason = "It was restored earlier" if was_restored else ""
-        return StreamStep(saved, RestoreAction.KEEP, existing, reason, may_lack_data=may_lack_data)
+        return StreamDecision(saved, RestoreAction.KEEP, existing, reason, may_lack_data=may_lack_data)
 
     reason = _describe_counts(saved, existing)
     if lost_consumers:
         reason = f"It lacks consumer {first_few(lost_consumers, 3)}, which a client can also create again. {reason}"
     if lacks_data:
         reason = f"It lost data. {reason}"
-    return StreamStep(saved, RestoreAction.UNCONFIRMED, existing, reason, may_lack_data=may_lack_data)
+    return StreamDecision(saved, RestoreAction.UNCONFIRMED, existing, reason, may_lack_data=may_lack_data)
 
 
 def _lost_consumers(saved: SavedStream, existing: StreamRecord) -> list[str]:
@@ -585,11 +587,11 @@ def _describe_counts(saved: SavedStream, existing: StreamRecord) -> str:
 
 
 def _apply_confirmations(
-    steps: Mapping[Key, StreamStep],
+    steps: Mapping[Key, StreamDecision],
     account_name_by_key: Mapping[str, str],
     typed_words: Collection[str],
-    history: History,
-) -> dict[Key, StreamStep]:
+    history: RestoreHistory,
+) -> dict[Key, StreamDecision]:
     """Return the steps of a restore, updated for the replacements that the operator has confirmed with ``typed_words``.
 
     Each step with an existing stream gets in ``confirm_with`` the word that confirms its replacement. That is the
@@ -617,7 +619,7 @@ def _apply_confirmations(
     return updated_steps
 
 
-def _count_existing_names(steps: Mapping[Key, StreamStep]) -> Counter[str]:
+def _count_existing_names(steps: Mapping[Key, StreamDecision]) -> Counter[str]:
     """Count the existing streams of each name, so that a name alone cannot confirm the loss of another tenant's stream.
 
     Mirrors in memory do not count. They often have the name of their origin, and are rebuilt when it is replaced.
@@ -634,8 +636,8 @@ def _is_memory_mirror(stream: StreamRecord) -> bool:
 
 
 def _plan_recreated_buckets(
-    steps: Mapping[Key, StreamStep], history: History, *, is_confirmed: bool
-) -> dict[Key, StreamStep]:
+    steps: Mapping[Key, StreamDecision], history: RestoreHistory, *, is_confirmed: bool
+) -> dict[Key, StreamDecision]:
     """Return new steps for the streams that Symphony has created on new nodes, so that one word confirms them all.
 
     These are the buckets of Symphony's account, and the users' mirrors of its system buckets. ``is_confirmed`` means
@@ -658,12 +660,12 @@ def _plan_recreated_buckets(
 
 
 def check_feasibility(
-    situation: Situation,
-    accounts: Sequence[AccountStep],
+    situation: RestoreSituation,
+    accounts: Sequence[AccountDecision],
     future_cluster: Cluster,
-    steps: Mapping[Key, StreamStep],
+    steps: Mapping[Key, StreamDecision],
     version: str,
-) -> dict[Key, StreamStep]:
+) -> dict[Key, StreamDecision]:
     """Return the steps with a refusal for each stream that cannot be restored, and a replica count for the others.
 
     ``future_cluster`` has the JWTs that the plan pushes. ``version`` is that of the oldest server. A stream's own
@@ -696,7 +698,7 @@ def _archive_refusal(saved: SavedStream, version: str) -> str:
     return ""
 
 
-def _account_refusal(situation: Situation, account: AccountStep, future_cluster: Cluster) -> str:
+def _account_refusal(situation: RestoreSituation, account: AccountDecision, future_cluster: Cluster) -> str:
     """Return why no stream can be restored into an account; empty if nothing prevents it."""
     token = newest_token(account.key, future_cluster)
     if account.action in {RestoreAction.REFUSE, RestoreAction.UNCONFIRMED} or token is None:
@@ -704,4 +706,4 @@ def _account_refusal(situation: Situation, account: AccountStep, future_cluster:
     if untimely(token.expires_at, token.not_before, future_cluster.observed_at):
         return "The JWT of its account has expired. Push a new one"
     # the last possible reason is that the doctor cannot log in to the account
-    return situation.obstacle(account.key, future_cluster)
+    return situation.refusal(account.key, future_cluster)

@@ -6,12 +6,12 @@ import asyncio
 from typing import Final
 
 from symphony_doctor.backup.memory_streams import replay
-from symphony_doctor.backup.obstacles import obstacle
-from symphony_doctor.backup.restore.capacity import has_room_beside, load_obstacle
+from symphony_doctor.backup.obstacles import find_restore_problem
+from symphony_doctor.backup.restore.capacity import has_room_beside, load_refusal
 from symphony_doctor.backup.restore.stream import LIMITS_OF_TIER, Loader
 from symphony_doctor.formats.backup_manifest import SavedStream
 from symphony_doctor.formats.nats.api_responses import Config
-from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.jetstream.client import JetStreamClient
 from symphony_doctor.jetstream.closing import reopened
 from symphony_doctor.jetstream.errors import RequestFailed, ignoring
 from symphony_doctor.jetstream.trials import trial_stream, try_archive, try_consumers, try_settings
@@ -46,7 +46,7 @@ async def prove(loader: Loader, saved: SavedStream, replicas: int, room: Room, l
     tar_size = loader.unpacked_size(saved)
     upload_configs = [options.config for options in loader.upload_options(saved, replicas)]
     consumer_count = head.state.get("consumer_count", 0)
-    if reason := load_obstacle(room, saved, upload_configs, tar_size, consumer_count):
+    if reason := load_refusal(room, saved, upload_configs, tar_size, consumer_count):
         raise RequestFailed(reason)
     client = loader.client
     await _prove_consumers(client, saved, config, live)
@@ -75,12 +75,12 @@ async def prove(loader: Loader, saved: SavedStream, replicas: int, room: Room, l
 
     # no trial stream fits, so the doctor reads the messages itself, and looks for one that a server would refuse
     max_payload = client.max_payload if is_replayed else client.server_payload
-    refusal, _warning = await asyncio.to_thread(obstacle, loader.backup, saved, max_payload)
+    refusal, _warning = await asyncio.to_thread(find_restore_problem, loader.backup, saved, max_payload)
     if refusal:
         raise RequestFailed(refusal)
 
 
-async def _prove_consumers(client: JetStream, saved: SavedStream, config: Config, live: Config) -> None:
+async def _prove_consumers(client: JetStreamClient, saved: SavedStream, config: Config, live: Config) -> None:
     """Raise ``RequestFailed`` if the servers refuse a trial stream with this ``config``, or the saved consumers on it.
 
     If the limits allow no trial stream, the consumers are tried on the ``live`` stream, provided its settings match.

@@ -18,7 +18,7 @@ from symphony_doctor.backup.restore import history as restore_history
 from symphony_doctor.backup.restore.capacity import fit_streams, saved_replicas
 from symphony_doctor.backup.restore.history import Recorder
 from symphony_doctor.backup.restore.origins import Key
-from symphony_doctor.backup.restore.plan import RestoreAction, RestorePlan, StreamStep
+from symphony_doctor.backup.restore.plan import RestoreAction, RestorePlan, StreamDecision
 from symphony_doctor.backup.restore.proof import prove, prove_settings
 from symphony_doctor.backup.restore.replacing import StreamInTheWay, make_way, save_replaced
 from symphony_doctor.backup.restore.stream import Loader
@@ -28,7 +28,7 @@ from symphony_doctor.errors import DoctorError, JournalError
 from symphony_doctor.formats.backup_manifest import SavedStream
 from symphony_doctor.formats.nats.api_responses import Config, StreamInfo
 from symphony_doctor.jetstream.errors import RequestFailed, RequestUncertain
-from symphony_doctor.jetstream.ledger import read_full
+from symphony_doctor.jetstream.ledger import read_reached_limits
 from symphony_doctor.model.mirroring import is_system_view
 from symphony_doctor.safety.room import Room
 from symphony_doctor.sources.backups import Backup, read_backup
@@ -62,7 +62,7 @@ class ReplacedStreams(Struct, dict=True):
     """the replaced streams without content, which need no folder"""
     _folder_numbers: Iterator[int] = field(default_factory=lambda: count(1))
 
-    async def clear(self, loader: Loader, step: StreamStep, *, is_first: bool) -> None:
+    async def clear(self, loader: Loader, step: StreamDecision, *, is_first: bool) -> None:
         """Free the name of the stream that a step restores: test the backup, then save and delete the existing stream.
 
         ``is_first`` means that the existing stream is the one that had the name before the restore. Only that one
@@ -80,9 +80,9 @@ class ReplacedStreams(Struct, dict=True):
         deleted = await make_way(loader.client, step, save, prove_backup)
         if deleted and deleted.state.bytes:
             # the result is not needed: the call waits until the other servers have learned that the room is free
-            await read_full(loader.client, None, has_changed=True)
+            await read_reached_limits(loader.client, None, has_changed=True)
 
-    async def _save_existing(self, loader: Loader, step: StreamStep, info: StreamInfo, *, is_first: bool) -> int:
+    async def _save_existing(self, loader: Loader, step: StreamDecision, info: StreamInfo, *, is_first: bool) -> int:
         """Save an existing stream, which is closed to clients, before a restore deletes it. Return its last sequence.
 
         The copy goes to a new folder beside the journal. Of a stream without content, only the definition is saved,

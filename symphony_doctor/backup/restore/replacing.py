@@ -12,16 +12,16 @@ from msgspec.structs import replace
 
 from symphony_doctor.atomic_files import synchronise
 from symphony_doctor.backup.folder import seal
-from symphony_doctor.backup.restore.plan import RestoreAction, StreamStep, is_empty
+from symphony_doctor.backup.restore.plan import RestoreAction, StreamDecision, is_empty
 from symphony_doctor.backup.save.run import usable_space
 from symphony_doctor.backup.stream_copy import save_stream, write_file
 from symphony_doctor.errors import DoctorError, NotDoneError
-from symphony_doctor.formats.backup_manifest import Manifest, SavedAccount, SavedStream
+from symphony_doctor.formats.backup_manifest import BackupManifest, SavedAccount, SavedStream
 from symphony_doctor.formats.nats.api_responses import Config, StreamInfo
-from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.jetstream.client import JetStreamClient
 from symphony_doctor.jetstream.closing import close_stream, for_replacement, is_replacing, reopened, restoring
 from symphony_doctor.jetstream.errors import RequestFailed
-from symphony_doctor.model.sizes import size_words
+from symphony_doctor.model.sizes import format_size
 from symphony_doctor.sources.backups import reason_of
 
 
@@ -29,7 +29,7 @@ class StreamInTheWay(NotDoneError):  # noqa: N818 - the name describes the condi
     """An existing stream must not be deleted: the loss of its messages is unconfirmed, or it cannot be examined."""
 
 
-async def reopen(client: JetStream, name: str) -> None:
+async def reopen(client: JetStreamClient, name: str) -> None:
     """Give a stream that was closed for its replacement its subjects back. Raises ``RequestFailed``."""
     info = await client.find_stream(name)
     if info is not None and is_replacing(info.config):
@@ -37,8 +37,8 @@ async def reopen(client: JetStream, name: str) -> None:
 
 
 async def make_way(
-    client: JetStream,
-    step: StreamStep,
+    client: JetStreamClient,
+    step: StreamDecision,
     save: Callable[[StreamInfo], Awaitable[int]],
     check: Callable[[StreamInfo], Awaitable[object]],
 ) -> StreamInfo | None:
@@ -85,7 +85,7 @@ async def make_way(
 
 
 async def _close_to_clients(
-    client: JetStream, info: StreamInfo, action: RestoreAction, open_config: Config
+    client: JetStreamClient, info: StreamInfo, action: RestoreAction, open_config: Config
 ) -> StreamInfo:
     """Take the subjects away from a stream that a restore replaces, and return its state afterwards.
 
@@ -119,7 +119,9 @@ def _was_reopened(info: StreamInfo, saved_last_seq: int) -> bool:
     return info.state.last_seq > saved_last_seq and not info.config.get("sources")
 
 
-async def save_replaced(client: JetStream, template: Manifest, saved: SavedStream, folder: Path) -> SavedStream:
+async def save_replaced(
+    client: JetStreamClient, template: BackupManifest, saved: SavedStream, folder: Path
+) -> SavedStream:
     """Save the existing stream that ``saved`` will replace to ``folder``, as a complete backup of that one stream.
 
     The stream is closed to clients, but its copy gets the configuration from before the closing. The manifest takes
@@ -167,6 +169,6 @@ def _require_space(folder: Path, size: int) -> None:
     free_bytes = usable_space(folder)
     if size > free_bytes:
         raise RequestFailed(
-            f"the existing stream needs {size_words(size)} in {folder.parent}, which has {size_words(free_bytes)}. "
+            f"the existing stream needs {format_size(size)} in {folder.parent}, which has {format_size(free_bytes)}. "
             "Use --journal DIR on another disk"
         )

@@ -7,7 +7,7 @@ from msgspec import Struct
 from symphony_doctor.backup.restore.origins import Key
 
 
-class Result(Struct):
+class RestoreResult(Struct):
     """The result of a restore. ``restored`` has the message count of each stream, ``failed`` the reasons by name."""
 
     accounts: list[str] = []

@@ -15,37 +15,37 @@ from msgspec.structs import replace
 
 from symphony_doctor.backup.restore import history as restore_history
 from symphony_doctor.backup.restore.capacity import consumer_replicas, fewer_replicas, saved_replicas
-from symphony_doctor.backup.restore.follower_run import Following
-from symphony_doctor.backup.restore.history import History, Recorder
+from symphony_doctor.backup.restore.follower_run import FollowerHandler
+from symphony_doctor.backup.restore.history import Recorder, RestoreHistory
 from symphony_doctor.backup.restore.origins import Key, in_waves
 from symphony_doctor.backup.restore.plan import (
-    AccountStep,
+    AccountDecision,
     RestoreAction,
     RestorePlan,
-    StreamStep,
+    StreamDecision,
 )
 from symphony_doctor.backup.restore.replaced_streams import ReplacedStreams, RollbackCopy, has_content
 from symphony_doctor.backup.restore.replacing import StreamInTheWay, reopen
-from symphony_doctor.backup.restore.result import Result
-from symphony_doctor.backup.restore.stream import LIMITS_OF_TIER, Loaded, Loader, MakeWay
+from symphony_doctor.backup.restore.result import RestoreResult
+from symphony_doctor.backup.restore.stream import LIMITS_OF_TIER, LoadedStream, Loader, MakeWay
 from symphony_doctor.changes import journal as journals
 from symphony_doctor.changes.temporary_keys import AccountClients
 from symphony_doctor.errors import JournalError
 from symphony_doctor.formats.backup_manifest import SavedStream
 from symphony_doctor.formats.nats.jwt_change import JwtChangeError, issued_at
 from symphony_doctor.jetstream.account_edit import editing
-from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.jetstream.client import JetStreamClient
 from symphony_doctor.jetstream.closing import restoring
 from symphony_doctor.jetstream.concurrency import for_each
 from symphony_doctor.jetstream.errors import FAILURES, Code, RequestFailed
-from symphony_doctor.jetstream.ledger import Ledger, Servers, read_full
-from symphony_doctor.jetstream.snapshots import GIVEN_UP, free_name, is_store_failure
+from symphony_doctor.jetstream.ledger import Ledger, Servers, read_reached_limits
+from symphony_doctor.jetstream.snapshots import UPLOAD_ABANDONED_SECONDS, free_name, is_store_failure
 from symphony_doctor.jetstream.trials import trial_name
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import shell_line
 from symphony_doctor.model.words import plural
-from symphony_doctor.reports.stream_progress import Progress
-from symphony_doctor.safety.ledger import Kind, Record, settings_changed
+from symphony_doctor.reports.stream_progress import StreamWorkProgress
+from symphony_doctor.safety.ledger import DifferenceKind, LedgerRecord, settings_changed
 from symphony_doctor.safety.room import Room
 from symphony_doctor.sources.backups import Backup
 
@@ -67,28 +67,28 @@ LOGIN_LASTS: Final = 7 * 24 * 3600.0
 """Seconds: a server closes the connection of a user that expires."""
 
 
-GetClient = Callable[[], Awaitable[JetStream]]
+GetClient = Callable[[], Awaitable[JetStreamClient]]
 """Returns a client of an account: a new one if the connection is lost."""
 
 
-class Restore(Struct, dict=True):
+class RestoreExecution(Struct, dict=True):
     """One execution of a plan. ``cluster`` has the accounts of the plan."""
 
     backup: Backup
     plan: RestorePlan
     cluster: Cluster
     clients: AccountClients
-    system: JetStream
+    system: JetStreamClient
     recorder: Recorder
-    progress: Progress
-    history: History
-    result: Result = field(default_factory=Result)
+    progress: StreamWorkProgress
+    history: RestoreHistory
+    result: RestoreResult = field(default_factory=RestoreResult)
     _cleared: set[Key] = set()
     """the streams whose names this run has found or made free"""
     _upload_slots: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(_STREAMS_AT_ONCE))
     _large_upload_slots: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(_LARGE_STREAMS_AT_ONCE))
 
-    async def execute(self) -> Result:
+    async def execute(self) -> RestoreResult:
         """Execute the plan: push the accounts' JWTs, then restore the streams. The journal records start and end.
 
         A failure affects only its account or stream, and is noted in the returned result.
@@ -107,9 +107,9 @@ class Restore(Struct, dict=True):
         self.recorder.write(restore_history.RESTORE, title, phase=phase)
         return self.result
 
-    async def _restore_round(self, steps: Iterable[StreamStep]) -> None:
+    async def _restore_round(self, steps: Iterable[StreamDecision]) -> None:
         """Restore streams account by account. An account waits for those whose streams it mirrors or sources."""
-        by_account: dict[str, list[StreamStep]] = {}
+        by_account: dict[str, list[StreamDecision]] = {}
         for step in steps:
             if step.needs_work:
                 by_account.setdefault(step.saved.account, []).append(step)
@@ -124,9 +124,9 @@ class Restore(Struct, dict=True):
             await for_each(self._restore_account, [by_account[account] for account in wave], _ACCOUNTS_AT_ONCE)
 
     @cached_property
-    def _following(self) -> Following:
+    def _following(self) -> FollowerHandler:
         """Return the handler of the streams that mirror or source the restored ones."""
-        return Following(self.backup, self.plan, self.clients, self.recorder, self.result)
+        return FollowerHandler(self.backup, self.plan, self.clients, self.recorder, self.result)
 
     @cached_property
     def _replaced_streams(self) -> ReplacedStreams:
@@ -153,7 +153,7 @@ class Restore(Struct, dict=True):
             raise error
         self.result.failed[name] = str(error)
 
-    async def _push_jwt(self, step: AccountStep) -> None:
+    async def _push_jwt(self, step: AccountDecision) -> None:
         """Push the saved JWT of an account to the resolvers, and note the success or the failure in the result.
 
         Nothing is pushed if a resolver has got another JWT since the plan that is at least as new. To rule that out,
@@ -180,7 +180,7 @@ class Restore(Struct, dict=True):
             self.recorder.write(restore_history.ACCOUNT, f"Push the JWT of account {name}", account=step.key)
             self.result.accounts.append(step.key)
 
-    async def _restore_account(self, steps: Sequence[StreamStep]) -> None:
+    async def _restore_account(self, steps: Sequence[StreamDecision]) -> None:
         """Log in to the account of the ``steps``, and restore its streams in batches, each after its origins.
 
         If an error ends this, it is noted in the result for each stream that is not restored and has no error yet.
@@ -191,7 +191,7 @@ class Restore(Struct, dict=True):
             async with self._following.log_in(account) as login, AsyncExitStack() as stack:
                 client = await stack.enter_async_context(self.clients.connect(login))
 
-                async def get_client() -> JetStream:
+                async def get_client() -> JetStreamClient:
                     """Return the client of the account, after reconnecting if its connection is closed."""
                     nonlocal client
                     if client.is_closed:
@@ -212,7 +212,7 @@ class Restore(Struct, dict=True):
                 earlier_reason = self.result.failed.get(name)
                 self._fail(name, earlier_reason or error)
 
-    async def _clean_up_interrupted_run(self, client: JetStream, steps: Sequence[StreamStep]) -> None:
+    async def _clean_up_interrupted_run(self, client: JetStreamClient, steps: Sequence[StreamDecision]) -> None:
         """Delete leftover trial streams, and reopen the closed streams that this run does not replace.
 
         A restore tests a backup on a temporary trial stream, and closes a stream to clients before it replaces it.
@@ -221,7 +221,7 @@ class Restore(Struct, dict=True):
         if trial_names:
             leftover_trials = trial_names.intersection(await client.stream_names())
             if leftover_trials:
-                await asyncio.sleep(GIVEN_UP)  # until the server has abandoned an interrupted upload
+                await asyncio.sleep(UPLOAD_ABANDONED_SECONDS)  # until the server has abandoned an interrupted upload
                 await for_each(client.delete_stream, leftover_trials)
         for step in steps:
             if not step.action.changes:
@@ -229,7 +229,7 @@ class Restore(Struct, dict=True):
                 # the stream is in use again, so no later run may roll it back to a saved copy
                 self._replaced_streams.release(step.saved.key)
 
-    async def _restore_or_roll_back(self, get_client: GetClient, steps: Sequence[StreamStep]) -> None:
+    async def _restore_or_roll_back(self, get_client: GetClient, steps: Sequence[StreamDecision]) -> None:
         """Restore a batch of streams. Roll back each that fails, and note the reason and the outcome in the result."""
         batch_error: BaseException | None = None
         try:
@@ -282,7 +282,7 @@ class Restore(Struct, dict=True):
                 return await self._load_rollback_copy(await get_client(), copy, replicas)
         return await self._load_rollback_copy(await get_client(), copy, original_replicas)
 
-    async def _prepare_rollback(self, client: JetStream, key: Key) -> RollbackCopy | None:
+    async def _prepare_rollback(self, client: JetStreamClient, key: Key) -> RollbackCopy | None:
         """Clean up after the failed restore of a stream. Return the copy of the replaced stream if that must be loaded.
 
         Return ``None`` if nothing must be loaded: no stream was replaced; or the stream still exists, and is opened to
@@ -312,7 +312,7 @@ class Restore(Struct, dict=True):
         created_by_client = await client.find_stream(name)
         return None if created_by_client else copy
 
-    async def _load_rollback_copy(self, client: JetStream, copy: RollbackCopy, replicas: int) -> str:
+    async def _load_rollback_copy(self, client: JetStreamClient, copy: RollbackCopy, replicas: int) -> str:
         """Bring back a replaced stream after a failed restore: load its saved ``copy``, and open it to clients.
 
         Unlike in a restore, differences from the copy do not make this fail. Return a sentence for the operator that
@@ -321,7 +321,7 @@ class Restore(Struct, dict=True):
         stream = copy.stream
         loader = Loader(client.for_new_streams(), copy.backup, self.plan.version, sourced=self._following.sourced)
         # if a client takes the name meanwhile, ``clear_name`` saves and deletes its stream
-        replacement = StreamStep(stream, RestoreAction.REPLACE)
+        replacement = StreamDecision(stream, RestoreAction.REPLACE)
         clear_name = partial(self._replaced_streams.clear, loader, replacement, is_first=False)
         await free_name(client, stream.name)  # removes the remains of the failed upload
         notes = []
@@ -331,7 +331,7 @@ class Restore(Struct, dict=True):
         except FAILURES as error:
             notes.append(str(error))
         # the result is not needed: the call waits until all servers have learned that the room is free
-        await read_full(client, None, has_changed=True)
+        await read_reached_limits(client, None, has_changed=True)
 
         # a damaged stream counts more messages than it has, so the loader must not require the saved count
         without_count = replace(stream, messages=0, fingerprint="", check="blocks")
@@ -339,7 +339,7 @@ class Restore(Struct, dict=True):
 
         # compare the replicas with the loaded state; asking each server needs the system account's connection
         servers = None if self.system.is_closed else Servers(self.system, self._running_server_count)
-        expected = Record(stream.account, (loaded.expected,))
+        expected = LedgerRecord(stream.account, (loaded.expected,))
         differences = await Ledger(client, servers).compare(expected, {})
         notes += [difference.text for difference in differences if difference.stream]
         notes += await self._open(client, loaded)
@@ -349,7 +349,7 @@ class Restore(Struct, dict=True):
             outcome += f" and {replicas} of {saved_replicas(stream)} replicas"
         return "; ".join((outcome, *notes))
 
-    async def _restore_batch(self, client: JetStream, steps: Sequence[StreamStep]) -> None:
+    async def _restore_batch(self, client: JetStreamClient, steps: Sequence[StreamDecision]) -> None:
         """Load some streams of one account, compare every replica with the backup, and only then open them to clients.
 
         A stream that fails to load or differs is tried again, up to ``_MAX_ATTEMPTS`` times in all. The called
@@ -375,25 +375,27 @@ class Restore(Struct, dict=True):
             for loaded in verified:
                 del pending[loaded.saved.name]
 
-    async def _verify_replicas(self, ledger: Ledger, account: str, streams: Sequence[Loaded]) -> list[Loaded]:
+    async def _verify_replicas(
+        self, ledger: Ledger, account: str, streams: Sequence[LoadedStream]
+    ) -> list[LoadedStream]:
         """Return the loaded streams whose replicas all match the backup. Note the others as failed in the result."""
-        expected = Record(account, tuple(loaded.expected for loaded in streams))
+        expected = LedgerRecord(account, tuple(loaded.expected for loaded in streams))
         differing_names = set()
         for difference in await ledger.compare(expected, {}):
-            if difference.kind is Kind.CONFIGURATION and not difference.consumer:
+            if difference.kind is DifferenceKind.CONFIGURATION and not difference.consumer:
                 # a client that declares its stream can have opened it; ``_open`` sets and compares the configuration
                 continue
             differing_names.add(difference.stream)
             if difference.stream:
                 self._fail(self.plan.label((account, difference.stream)), difference.text)
-            elif difference.kind is Kind.FULL:
+            elif difference.kind is DifferenceKind.FULL:
                 # a difference without a stream concerns the account; a full one is only worth a note
                 note = f"Account {self.plan.names[account]}: {difference.text}."
                 if note not in self.result.notes:
                     self.result.notes.append(note)
         return [loaded for loaded in streams if loaded.saved.name not in differing_names]
 
-    async def _claim_names(self, client: JetStream, account: str, names: Collection[str]) -> set[str]:
+    async def _claim_names(self, client: JetStreamClient, account: str, names: Collection[str]) -> set[str]:
         """Return those stream ``names`` that are in use in an account. For each other, record that its upload begins.
 
         An upload that was given up can leave its name assigned, without a stream on any server
@@ -405,7 +407,7 @@ class Restore(Struct, dict=True):
         begun_uploads = self.history.begun | self._cleared
         names_of_uploads = {name for name in names_in_use if (account, name) in begun_uploads}
         if names_of_uploads:
-            await asyncio.sleep(GIVEN_UP)  # until the server has abandoned an interrupted upload
+            await asyncio.sleep(UPLOAD_ABANDONED_SECONDS)  # until the server has abandoned an interrupted upload
             streams_by_server = await Servers(self.system, len(self.cluster.nodes)).streams(account)
             has_every_server_responded = len(streams_by_server) == len(self.cluster.nodes)
             if has_every_server_responded:
@@ -427,7 +429,7 @@ class Restore(Struct, dict=True):
         self.recorder.journal.append(*entries)
         self._cleared.update(keys)
 
-    def _completion_entry(self, loaded: Loaded) -> journals.JournalEntry:
+    def _completion_entry(self, loaded: LoadedStream) -> journals.JournalEntry:
         """Return the journal entry that records a stream as completely loaded."""
         account, name = loaded.saved.key
         title = f"Restore stream {self.plan.label((account, name))}"
@@ -437,8 +439,8 @@ class Restore(Struct, dict=True):
         )
 
     async def _load(
-        self, client: JetStream, pending: dict[str, StreamStep], names_in_use: set[str], name: str
-    ) -> Loaded | None:
+        self, client: JetStreamClient, pending: dict[str, StreamDecision], names_in_use: set[str], name: str
+    ) -> LoadedStream | None:
         """Load the stream ``name`` from the backup, and leave it closed to clients. Return ``None`` after a failure.
 
         If the name is among ``names_in_use``, the existing stream is first saved and deleted. A failure is noted in
@@ -478,7 +480,7 @@ class Restore(Struct, dict=True):
                 del pending[name]
         return None
 
-    async def _finish(self, client: JetStream, loaded: Loaded) -> None:
+    async def _finish(self, client: JetStreamClient, loaded: LoadedStream) -> None:
         """Open a verified stream to clients, and note the outcome in the result."""
         saved = loaded.saved
         label = self.plan.label(loaded.saved.key)
@@ -500,7 +502,7 @@ class Restore(Struct, dict=True):
         self.progress.end(saved.key, upload_size(saved))
         self.result.notes += [f"Stream {label}: {note}." for note in notes]
 
-    async def _open(self, client: JetStream, loaded: Loaded) -> list[str]:
+    async def _open(self, client: JetStreamClient, loaded: LoadedStream) -> list[str]:
         """Open a loaded stream to clients by applying its saved configuration. Return notes for the operator.
 
         ``_following`` keeps the positions of its sources, and of the streams that source it. Once it is open, the
@@ -516,7 +518,7 @@ class Restore(Struct, dict=True):
         return notes
 
 
-async def _load_with_any_replicas(loader: Loader, step: StreamStep, clear_name: MakeWay) -> Loaded:
+async def _load_with_any_replicas(loader: Loader, step: StreamDecision, clear_name: MakeWay) -> LoadedStream:
     """Load a stream from the backup with its planned replica count, or else with the next lower one that is accepted.
 
     Only a stream that the cluster lacks falls back to fewer replicas, and then gets a note with the reason. The
@@ -549,13 +551,13 @@ def upload_size(saved: SavedStream) -> int:
     return saved.archive.size if saved.archive else 0
 
 
-def _in_batches(steps: Iterable[StreamStep]) -> Iterator[list[StreamStep]]:
+def _in_batches(steps: Iterable[StreamDecision]) -> Iterator[list[StreamDecision]]:
     """Yield the steps of a restore in batches, which are limited in their number of streams and in their bytes.
 
     A step that replaces a stream with content forms a batch of its own, so that no other stream takes the room that
     its rollback needs. Those steps come first, beginning with the one that frees the most room.
     """
-    batch: list[StreamStep] = []
+    batch: list[StreamDecision] = []
     for step in sorted(steps, key=_added_bytes):
         # ``_added_bytes`` is infinite if no stream with content is replaced
         is_replacement = _added_bytes(step) < math.inf
@@ -572,7 +574,7 @@ def _in_batches(steps: Iterable[StreamStep]) -> Iterator[list[StreamStep]]:
         yield batch
 
 
-def _added_bytes(step: StreamStep) -> float:
+def _added_bytes(step: StreamDecision) -> float:
     """Return the bytes that a replacement adds; infinity if no stream with content is in the way.
 
     As a sort key, this puts the replacements first. The remains of an interrupted restore do not count as content.

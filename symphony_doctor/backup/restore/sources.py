@@ -14,7 +14,7 @@ from functools import partial
 from typing import Any, Final, NamedTuple
 
 from symphony_doctor.formats.nats.api_responses import Config, StreamInfo
-from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.jetstream.client import JetStreamClient
 from symphony_doctor.jetstream.concurrency import for_each
 from symphony_doctor.jetstream.errors import RequestFailed
 from symphony_doctor.model import timing
@@ -79,7 +79,7 @@ def may_lag(info: StreamInfo, index: int) -> bool:
     return info.config.get("discard") == "new" and bool(info.state.messages)
 
 
-async def positions(client: JetStream, info: StreamInfo) -> tuple[int, ...]:
+async def positions(client: JetStreamClient, info: StreamInfo) -> tuple[int, ...]:
     """Return the position of each source of a stream: the origin's sequence up to which it has copied; 0 if unknown.
 
     Only NATS 2.15 and later report it. On an older server, a source that has caught up with an origin in the same
@@ -99,7 +99,7 @@ async def positions(client: JetStream, info: StreamInfo) -> tuple[int, ...]:
     return tuple(sequences)
 
 
-async def last_copied(client: JetStream, stream: str, sources: Sequence[Config]) -> list[LastCopied]:
+async def last_copied(client: JetStreamClient, stream: str, sources: Sequence[Config]) -> list[LastCopied]:
     """Find the last message that a stream stores from each of its ``sources``, and return them in the same order.
 
     A header of each copied message names its source and its sequence in the origin. The stream is read backwards, in
@@ -177,7 +177,9 @@ def with_starts(config: Config, starts: Mapping[int, int]) -> Config:
     return {**config, "sources": sources}
 
 
-async def remove_starts(client: JetStream, config: Config, starts: Mapping[int, int], *, is_new_server: bool) -> Config:
+async def remove_starts(
+    client: JetStreamClient, config: Config, starts: Mapping[int, int], *, is_new_server: bool
+) -> Config:
     """Wait until the sources of a stream have used their temporary start sequences, and then remove those.
 
     ``starts`` has the sequences by the index of a source, and ``config`` is the stream's configuration without them.
@@ -208,7 +210,7 @@ async def remove_starts(client: JetStream, config: Config, starts: Mapping[int, 
     return config
 
 
-async def wait_until_filled(client: JetStream, mirror: str, last_seq: int, min_messages: int = 0) -> None:
+async def wait_until_filled(client: JetStreamClient, mirror: str, last_seq: int, min_messages: int = 0) -> None:
     """Wait until a newly created mirror has copied its origin up to the sequence ``last_seq``.
 
     The wait also ends if the mirror has had nothing to copy for a while, and has at least ``min_messages``. Raises

@@ -16,14 +16,14 @@ from symphony_doctor.backup.restore.plan import backup_id
 from symphony_doctor.backup.saved_gaps import gap_after_loading
 from symphony_doctor.backup.shortfall import require_messages
 from symphony_doctor.formats.backup_manifest import SavedFile, SavedStream
-from symphony_doctor.formats.nats.api_responses import Config, State, StreamInfo
+from symphony_doctor.formats.nats.api_responses import Config, StreamContents, StreamInfo
 from symphony_doctor.formats.nats.s2 import S2Error
 from symphony_doctor.formats.nats.stream_archive import TAR, Archive
-from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.jetstream.client import JetStreamClient
 from symphony_doctor.jetstream.closing import for_restore, reopened
 from symphony_doctor.jetstream.errors import NAME_TAKEN, NO_ROOM, Code, RequestFailed, ignoring
 from symphony_doctor.jetstream.scaling import scale
-from symphony_doctor.jetstream.snapshots import Head, upload
+from symphony_doctor.jetstream.snapshots import SnapshotHeader, upload
 from symphony_doctor.model.server_versions import NEW_ARCHIVES, RESTORE_ELECTION_GUARD
 from symphony_doctor.polling import poll
 from symphony_doctor.safety.ledger import StreamCopy
@@ -57,7 +57,7 @@ class UploadOptions(Struct, frozen=True):
     is_unsized: bool = False
 
 
-class Loaded(Struct, frozen=True):
+class LoadedStream(Struct, frozen=True):
     """A stream that is restored, but still closed to clients.
 
     ``config`` opens it. The ledger compares each replica with ``expected``. ``loaded_at`` is by the server's clock.
@@ -78,14 +78,14 @@ class Loaded(Struct, frozen=True):
 class Loader(Struct, frozen=True):
     """Restores streams of a backup through a client of their account. ``advance`` gets the bytes that are sent."""
 
-    client: JetStream
+    client: JetStreamClient
     backup: Backup
     version: str
     advance: Callable[[int], None] = lambda _: None
     sourced: frozenset[tuple[str, str]] = frozenset()
     """the streams that are a source of another one"""
 
-    async def load(self, saved: SavedStream, replicas: int, make_way: MakeWay) -> Loaded:
+    async def load(self, saved: SavedStream, replicas: int, make_way: MakeWay) -> LoadedStream:
         """Restore a saved stream with its consumers and ``replicas``, check its counts, and leave it closed to clients.
 
         The result has the configuration that opens the stream, and the state that the caller should find on each
@@ -112,7 +112,7 @@ class Loader(Struct, frozen=True):
             await scale(self.client, saved.name, replicas)
 
         # a stream that is created from its definition has no saved messages to compare
-        expected_state = State(0, 0, 0, 0) if saved.method == "definition" else uploaded.state
+        expected_state = StreamContents(0, 0, 0, 0) if saved.method == "definition" else uploaded.state
         expected = StreamCopy(
             name=saved.name,
             config={**info.config, "num_replicas": replicas},  # with the defaults that the server has added
@@ -126,7 +126,7 @@ class Loader(Struct, frozen=True):
         )
         # a count of the keys shows whether the backup lacks some, but only if none has expired
         gap = "" if expiry_notes else gap_after_loading(self.backup, saved, uploaded.state)
-        return Loaded(
+        return LoadedStream(
             saved=saved,
             config=open_config,
             expected=expected,
@@ -197,12 +197,12 @@ class Loader(Struct, frozen=True):
         """Tell whether the messages are published again, because the server cannot read their archive."""
         return saved.method == "messages" and self.version not in NEW_ARCHIVES
 
-    def head(self, saved: SavedStream) -> Head:
+    def head(self, saved: SavedStream) -> SnapshotHeader:
         """Return the backup.json of a stream. Raises ``RequestFailed``."""
         if saved.meta is None:
-            return Head(saved.config, {})
+            return SnapshotHeader(saved.config, {})
         try:
-            return msgspec.json.decode(self.backup.read(saved.meta), type=Head)
+            return msgspec.json.decode(self.backup.read(saved.meta), type=SnapshotHeader)
         except msgspec.DecodeError:
             raise RequestFailed(f"{self.backup.folder / saved.meta.path} is not valid") from None
 
@@ -270,7 +270,7 @@ class Loader(Struct, frozen=True):
                 await replay(self.client, options.config, file)
                 self.advance(saved.archive.size)
                 return await self._wait_until_settled(saved.name, replicas=0)
-            head = Head(options.config, self.head(saved).state)
+            head = SnapshotHeader(options.config, self.head(saved).state)
             return await upload(self.client, head, file, self.advance, is_unsized=options.is_unsized)
 
     async def _wait_until_settled(self, name: str, replicas: int) -> StreamInfo:

@@ -10,14 +10,14 @@ from typing import Any, Final
 
 from msgspec import Struct
 
-from symphony_doctor.backup.restore.plan import RECREATED, AccountStep, RestoreAction, RestorePlan, StreamStep
-from symphony_doctor.backup.restore.result import Result
+from symphony_doctor.backup.restore.plan import RECREATED, AccountDecision, RestoreAction, RestorePlan, StreamDecision
+from symphony_doctor.backup.restore.result import RestoreResult
 from symphony_doctor.backup.saved_gaps import gap_warning
 from symphony_doctor.backup.shortfall import has_expired
 from symphony_doctor.formats.backup_manifest import SavedStream
 from symphony_doctor.model.command import confirmation, doctor_command, shell_line
 from symphony_doctor.model.lookup import by_key
-from symphony_doctor.model.sizes import size_words
+from symphony_doctor.model.sizes import format_size
 from symphony_doctor.model.words import first_few, plural
 from symphony_doctor.sources.backups import Backup
 
@@ -46,7 +46,7 @@ def _group_by_reason(pairs: Iterable[tuple[str, str]]) -> Iterator[str]:
         yield f"    {reason}"
 
 
-def retyped(typed: Sequence[str], backup: Backup, folder: Path, *selection: str, verb: str = "") -> str:
+def rewrite_command(typed: Sequence[str], backup: Backup, folder: Path, *selection: str, verb: str = "") -> str:
     """Return the operator's ``typed`` command line, rewritten to use the backup in ``folder`` instead of ``backup``.
 
     A plan offers such commands for the next step. A ``selection`` replaces the options that select accounts and
@@ -114,21 +114,21 @@ def _stream_lines(plan: RestorePlan) -> Iterator[str]:
     yield from _existing_stream_lines(plan)
 
 
-def _names_line(plan: RestorePlan, steps: Iterable[StreamStep]) -> str:
+def _names_line(plan: RestorePlan, steps: Iterable[StreamDecision]) -> str:
     """Return an indented line that names the first few of these streams."""
     labels = [plan.label(step.saved.key) for step in steps]
     return f"  {first_few(labels, 2)}"
 
 
-def _restore_heading(restored: list[StreamStep]) -> str:
+def _restore_heading(restored: list[StreamDecision]) -> str:
     """Return the line that counts the streams to restore, and the messages and bytes in their archives."""
     archived = [step.saved for step in restored if step.saved.archive]
     messages = sum(stream.messages for stream in archived)
     size = sum(stream.bytes for stream in archived)
-    return f"Restore {plural(len(restored), 'stream')} with {messages:,} messages ({size_words(size)}):"
+    return f"Restore {plural(len(restored), 'stream')} with {messages:,} messages ({format_size(size)}):"
 
 
-def _fewer_replicas_lines(plan: RestorePlan, restored: list[StreamStep]) -> Iterator[str]:
+def _fewer_replicas_lines(plan: RestorePlan, restored: list[StreamDecision]) -> Iterator[str]:
     """Yield the streams that are restored with fewer replicas than the policy wants, grouped by the reason."""
     # a stream that is restored has a reason only if its replica count differs from the policy
     reduced = [step for step in restored if step.reason]
@@ -153,7 +153,7 @@ def _existing_stream_lines(plan: RestorePlan) -> Iterator[str]:
             yield _names_line(plan, steps)
 
 
-def _is_unsaved_mirror(plan: RestorePlan, step: StreamStep) -> bool:
+def _is_unsaved_mirror(plan: RestorePlan, step: StreamDecision) -> bool:
     """Tell whether a step rebuilds a mirror without saving it. Its action is ``REPLACE_EMPTY``, even with messages."""
     return step.action is RestoreAction.REPLACE_EMPTY and step.saved.key in plan.mirrors
 
@@ -230,7 +230,7 @@ class _Offers(Struct, frozen=True):
         if len({copy.folder for copy in copies}) > _MAX_LISTED:
             yield "Further backups have other streams: see --json."
 
-    def _list_unconfirmed(self, unconfirmed: Sequence[StreamStep]) -> Iterator[str]:
+    def _list_unconfirmed(self, unconfirmed: Sequence[StreamDecision]) -> Iterator[str]:
         """List the existing streams that are skipped. Those that Symphony has created again share one reason."""
         yield f"Skip {plural(len(unconfirmed), 'existing stream')}:"
         recreated = [step for step in unconfirmed if step.confirm_with == RECREATED]
@@ -261,14 +261,14 @@ class _Offers(Struct, frozen=True):
             yield "To bring back only deleted keys (or, with --keys PATTERN, changed ones), run:"
             yield from self._commands(buckets, self.backup.folder, "--missing")
 
-    def _offer_replacement(self, unconfirmed: Sequence[StreamStep]) -> Iterator[str]:
+    def _offer_replacement(self, unconfirmed: Sequence[StreamDecision]) -> Iterator[str]:
         """Offer the command that confirms all replacements, including those that are confirmed already."""
         actions = {RestoreAction.UNCONFIRMED, RestoreAction.REPLACE}
         words = [step.confirm_with for step in self.plan.streams if step.confirm_with and step.action in actions]
         options = " ".join(confirmation(word) for word in dict.fromkeys(words))
         noun = "streams" if len(unconfirmed) > 1 else "stream"
         yield f"To save and then replace the whole {noun}, run:"
-        yield f"  {retyped(self.typed, self.backup, self.backup.folder)} {options}"
+        yield f"  {rewrite_command(self.typed, self.backup, self.backup.folder)} {options}"
 
     def _commands(self, streams: Sequence[SavedStream], folder: Path, *options: str, verb: str = "") -> Iterator[str]:
         """Yield commands that select these streams in the backup at ``folder``: one for each of the first accounts.
@@ -283,12 +283,12 @@ class _Offers(Struct, frozen=True):
             if account in self.plan.names:
                 for name in names_by_account[account]:
                     selection += ["--stream", name]
-            yield "  " + retyped(self.typed, self.backup, folder, *selection, *options, verb=verb)
+            yield "  " + rewrite_command(self.typed, self.backup, folder, *selection, *options, verb=verb)
         if len(accounts) > _MAX_LISTED:
             yield f"  The same for {plural(len(accounts) - _MAX_LISTED, 'more account')}: see --json"
 
 
-def result_lines(backup: Backup, plan: RestorePlan, result: Result, typed: Sequence[str]) -> Iterator[str]:
+def result_lines(backup: Backup, plan: RestorePlan, result: RestoreResult, typed: Sequence[str]) -> Iterator[str]:
     """Yield the lines of a result. The verdict comes last.
 
     ``typed`` is the operator's command line, on which the suggested commands are based.
@@ -309,7 +309,9 @@ def result_lines(backup: Backup, plan: RestorePlan, result: Result, typed: Seque
         yield "The restore is incomplete: the plan above names what it leaves out."
 
 
-def _replaced_stream_lines(backup: Backup, plan: RestorePlan, result: Result, typed: Sequence[str]) -> Iterator[str]:
+def _replaced_stream_lines(
+    backup: Backup, plan: RestorePlan, result: RestoreResult, typed: Sequence[str]
+) -> Iterator[str]:
     """Yield the folders in which replaced streams were saved, and the command that undoes the first replacement.
 
     That command is a variant of ``typed``, the operator's command line.
@@ -327,11 +329,11 @@ def _replaced_stream_lines(backup: Backup, plan: RestorePlan, result: Result, ty
         if key in result.restored:
             _, name = key
             yield f"To go back to the former {plan.label(key)}, run:"
-            yield f"  {retyped(typed, backup, Path(folders[0]), '--stream', name)}"
+            yield f"  {rewrite_command(typed, backup, Path(folders[0]), '--stream', name)}"
             break
 
 
-def _summary_line(result: Result) -> str:
+def _summary_line(result: RestoreResult) -> str:
     """Return the counts of restored streams, messages and accounts, with a sentence on their completeness."""
     summary = f"Restored {plural(len(result.restored), 'stream')} with {sum(result.restored.values()):,} messages"
     if result.accounts:
@@ -345,7 +347,7 @@ def _summary_line(result: Result) -> str:
     return f"{summary}. Every replica matches the backup."
 
 
-def document(backup: Backup, plan: RestorePlan, result: Result | None) -> dict[str, Any]:
+def document(backup: Backup, plan: RestorePlan, result: RestoreResult | None) -> dict[str, Any]:
     """Return the plan and the result of a restore for ``--json``. ``result`` is ``None`` if the plan was not applied.
 
     The restore is ``complete`` if the plan covers all that was selected, nothing has failed, and no change is left
@@ -353,7 +355,7 @@ def document(backup: Backup, plan: RestorePlan, result: Result | None) -> dict[s
     """
     is_applied = result is not None
     if result is None:
-        result = Result()
+        result = RestoreResult()
     has_pending_changes = not is_applied and plan.changes
     return {
         "backup": str(backup.folder),
@@ -374,7 +376,7 @@ def document(backup: Backup, plan: RestorePlan, result: Result | None) -> dict[s
     }
 
 
-def _account_document(step: AccountStep, plan: RestorePlan, result: Result) -> dict[str, Any]:
+def _account_document(step: AccountDecision, plan: RestorePlan, result: RestoreResult) -> dict[str, Any]:
     """Return the decision and the outcome for one account, for ``--json``."""
     name = plan.names[step.key]
     return {
@@ -387,7 +389,7 @@ def _account_document(step: AccountStep, plan: RestorePlan, result: Result) -> d
     }
 
 
-def _stream_document(step: StreamStep, plan: RestorePlan, result: Result) -> dict[str, Any]:
+def _stream_document(step: StreamDecision, plan: RestorePlan, result: RestoreResult) -> dict[str, Any]:
     """Return one stream for ``--json``: with the actual counts if it was restored, else with the planned ones."""
     key = step.saved.key
     return {

@@ -22,7 +22,7 @@ _MAX_BYTES: Final = 8 * 1024 * 1024
 """The largest bucket whose keys are compared by name. Reading more would delay every backup."""
 
 
-class Loss(Struct, frozen=True):
+class BackupLoss(Struct, frozen=True):
     """A stream of the backup in ``folder``. Of its ``total`` keys or messages, no other backup has ``lost``."""
 
     folder: Path
@@ -90,12 +90,12 @@ class _StreamAtRisk:
         self._read_once()
         self._lost = min(self._lost, max(0, self._total - count))
 
-    def as_loss(self) -> Loss:
+    def as_loss(self) -> BackupLoss:
         """Return the part of the stream that none of the compared copies has."""
         self._read_once()
         saved = self.saved
         account_names = {account.id: account.name for account in self._backup.manifest.accounts}
-        return Loss(
+        return BackupLoss(
             folder=self._backup.folder,
             key=saved.key,
             account_name=account_names[saved.account] or saved.account,
@@ -130,14 +130,14 @@ class _StreamAtRisk:
         self._lost = self._total
 
 
-def losses_of(folder: Path, remaining_folders: Collection[Path]) -> list[Loss]:
+def losses_of(folder: Path, remaining_folders: Collection[Path]) -> list[BackupLoss]:
     """Return the data that is lost if the backup in ``folder`` is removed, and only the ``remaining_folders`` stay."""
     return [stream.as_loss() for stream in _uncovered_streams(folder, remaining_folders)]
 
 
 def expected_losses(
     folder: Path, remaining_folders: Collection[Path], newest: Path, expected_streams: ExpectedStreams
-) -> list[Loss]:
+) -> list[BackupLoss]:
     """Predict the data that is lost if the backup in ``folder`` is removed after the next backup has been saved.
 
     The backups in ``remaining_folders`` stay. A stream is at risk if they have no copy of it, or less than half of

@@ -12,14 +12,14 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import asdict
 
-from symphony_doctor.backup.retention.losses import ExpectedStreams, Loss, expected_losses, losses_of
-from symphony_doctor.formats.backup_manifest import INCOMPLETE, Manifest
+from symphony_doctor.backup.retention.losses import BackupLoss, ExpectedStreams, expected_losses, losses_of
+from symphony_doctor.formats.backup_manifest import INCOMPLETE, BackupManifest
 from symphony_doctor.sources.backups import Backup, all_folders, describe, folders_in
 
 _REMOVED_SUFFIX: Final = ".removed"
 
 
-class Retention(Struct, frozen=True):
+class BackupRetention(Struct, frozen=True):
     """The backups to keep, by restic's rules: the newest ones, and the last one of some days, weeks and months."""
 
     newest: float = 0
@@ -63,12 +63,12 @@ def _newest_of_each_period(times: Mapping[Path, datetime], period_format: str) -
     return [next(folders) for _, folders in groupby(periods, key=periods.get)]
 
 
-class Removal(Struct, frozen=True):
+class BackupRemoval(Struct, frozen=True):
     """The backups to remove, newest first, and the data that is lost with them."""
 
     folders: Sequence[Path] = ()
-    losses: Sequence[Loss] = ()
-    spared: Sequence[Loss] = ()
+    losses: Sequence[BackupLoss] = ()
+    spared: Sequence[BackupLoss] = ()
     """the losses that the plan did not name; their backups stay"""
 
 
@@ -81,7 +81,9 @@ class _Summary(Struct, frozen=True):
     has_identity: bool
 
 
-def plan_removal(directory: Path, keep: Retention, new: Manifest, expected_streams: ExpectedStreams) -> Removal:
+def plan_removal(
+    directory: Path, keep: BackupRetention, new: BackupManifest, expected_streams: ExpectedStreams
+) -> BackupRemoval:
     """Return the backups to remove once the ``new`` one is saved, with the expected losses. Raises ``OSError``.
 
     ``expected_streams`` has the message counts that the new backup will probably have.
@@ -96,10 +98,10 @@ def plan_removal(directory: Path, keep: Retention, new: Manifest, expected_strea
         losses += expected_losses(
             folder, remaining_folders, newest=existing[0].folder, expected_streams=expected_streams
         )
-    return Removal(folders_to_remove, losses)
+    return BackupRemoval(folders_to_remove, losses)
 
 
-def settle_removal(planned: Removal, keep: Retention, new: Backup) -> Removal:
+def settle_removal(planned: BackupRemoval, keep: BackupRetention, new: Backup) -> BackupRemoval:
     """Decide which of the ``planned`` backups are really removed, now that the ``new`` backup is saved.
 
     The plan was an estimate, so the keep options and the losses are evaluated again. A backup stays if its removal
@@ -115,8 +117,8 @@ def settle_removal(planned: Removal, keep: Retention, new: Backup) -> Removal:
     remaining_folders = [backup.folder for backup in existing if backup.folder not in candidates]
     announced_losses = {(loss.folder, loss.key) for loss in planned.losses}
     removed: list[Path] = []
-    losses: list[Loss] = []
-    avoided_losses: list[Loss] = []
+    losses: list[BackupLoss] = []
+    avoided_losses: list[BackupLoss] = []
     for folder in candidates:
         folder_losses = losses_of(folder, remaining_folders)
         unannounced = [loss for loss in folder_losses if (folder, loss.key) not in announced_losses]
@@ -126,7 +128,7 @@ def settle_removal(planned: Removal, keep: Retention, new: Backup) -> Removal:
         else:
             removed.append(folder)
             losses += folder_losses
-    return Removal(removed, losses, avoided_losses)
+    return BackupRemoval(removed, losses, avoided_losses)
 
 
 def remove_backups(directory: Path, folders: Sequence[Path]) -> None:
@@ -137,7 +139,7 @@ def remove_backups(directory: Path, folders: Sequence[Path]) -> None:
         shutil.rmtree(folder)
 
 
-def _folders_to_keep(backups: Sequence[_Summary], keep: Retention, *, is_new_whole: bool) -> set[Path]:
+def _folders_to_keep(backups: Sequence[_Summary], keep: BackupRetention, *, is_new_whole: bool) -> set[Path]:
     """Return the folders of the backups that are not removed. ``backups`` has the newest first.
 
     The ``keep`` rules are applied twice: to all backups, and to the complete ones alone. So an incomplete backup
@@ -154,7 +156,7 @@ def _folders_to_keep(backups: Sequence[_Summary], keep: Retention, *, is_new_who
     return staying
 
 
-def _summary(folder: Path, manifest: Manifest) -> _Summary:
+def _summary(folder: Path, manifest: BackupManifest) -> _Summary:
     """Reduce a manifest to the facts that decide whether its backup stays."""
     return _Summary(
         folder=folder,
@@ -164,7 +166,7 @@ def _summary(folder: Path, manifest: Manifest) -> _Summary:
     )
 
 
-def _backups_of_cluster(directory: Path, new: Manifest) -> list[_Summary]:
+def _backups_of_cluster(directory: Path, new: BackupManifest) -> list[_Summary]:
     """Return the usable backups of the same cluster, newest first. All others are never removed."""
     if not directory.exists():
         return []

@@ -5,15 +5,15 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
-from symphony_doctor.backup.retention.losses import Loss
-from symphony_doctor.backup.retention.policy import Removal, Retention
+from symphony_doctor.backup.retention.losses import BackupLoss
+from symphony_doctor.backup.retention.policy import BackupRemoval, BackupRetention
 from symphony_doctor.backup.save.text import warning_lines
 from symphony_doctor.model.words import first_few, plural, wrap
 
 _MAX_WARNINGS: Final = 5
 
 
-def removal_plan_lines(keep: Retention, removal: Removal) -> Iterator[str]:
+def removal_plan_lines(keep: BackupRetention, removal: BackupRemoval) -> Iterator[str]:
     """Yield the lines of a plan that name the backups to remove, and the data that no other backup has."""
     yield f"  Then remove {keep}"
     names = ", ".join(folder.name for folder in removal.folders) or "none"
@@ -23,7 +23,7 @@ def removal_plan_lines(keep: Retention, removal: Removal) -> Iterator[str]:
         yield "To keep such a backup, move its folder to another directory first."
 
 
-def removal_result_lines(removal: Removal) -> Iterator[str]:
+def removal_result_lines(removal: BackupRemoval) -> Iterator[str]:
     """Yield the removed backups, and the warnings about lost data and postponed removals."""
     if names := [folder.name for folder in removal.folders]:
         yield f"Removed {plural(len(names), 'old backup')}: {first_few(names, 2)}"
@@ -36,7 +36,7 @@ def removal_result_lines(removal: Removal) -> Iterator[str]:
         yield "The plan did not name this loss, so such a backup stays until the next run."
 
 
-def removal_document(removal: Removal) -> dict[str, Any]:
+def removal_document(removal: BackupRemoval) -> dict[str, Any]:
     """Return the keys of ``--json`` for a removal, planned or done."""
     return {
         "removed": [str(folder) for folder in removal.folders],
@@ -46,13 +46,13 @@ def removal_document(removal: Removal) -> dict[str, Any]:
     }
 
 
-def _dropped_streams(removal: Removal) -> list[str]:
+def _dropped_streams(removal: BackupRemoval) -> list[str]:
     """Return the sorted names of the streams whose only saved copy is removed."""
     keys = {loss.key for loss in removal.losses if loss.is_only_copy}
     return sorted(name for _, name in keys)
 
 
-def _loss_document(loss: Loss) -> dict[str, Any]:
+def _loss_document(loss: BackupLoss) -> dict[str, Any]:
     """Return a loss for ``--json``."""
     account, name = loss.key
     return {
@@ -66,7 +66,7 @@ def _loss_document(loss: Loss) -> dict[str, Any]:
     }
 
 
-def _loss_warnings(losses: Sequence[Loss], sentence: str) -> Iterator[str]:
+def _loss_warnings(losses: Sequence[BackupLoss], sentence: str) -> Iterator[str]:
     """Yield a warning for each of the streams that lose most, with the newest backup that has its data.
 
     ``losses`` has the newest backup first. ``sentence`` is a template with the fields ``data`` and ``backup``.
@@ -82,7 +82,7 @@ def _loss_warnings(losses: Sequence[Loss], sentence: str) -> Iterator[str]:
         yield f"Warning: The same applies to {plural(len(by_stream) - _MAX_WARNINGS, 'more stream')}. --json lists all."
 
 
-def _lost_data(loss: Loss) -> str:
+def _lost_data(loss: BackupLoss) -> str:
     """Describe the lost data in a phrase, such as ``7 of 9 keys of alice/KV_orders``."""
     _, name = loss.key
     stream = f"{loss.account_name}/{name}"

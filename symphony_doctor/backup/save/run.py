@@ -19,13 +19,13 @@ from symphony_doctor.backup.live_stream import ELECTION_SECONDS, LiveStream, rea
 from symphony_doctor.backup.save.plan import PlannedStream, SavePlan, is_memory_mirror
 from symphony_doctor.backup.stream_copy import manifest_entry_of, save_stream, write_file
 from symphony_doctor.changes.access import RepairAccess
-from symphony_doctor.changes.temporary_keys import AccountClients, Login
+from symphony_doctor.changes.temporary_keys import AccountClients, RenewableLogin
 from symphony_doctor.errors import NotDoneError
 from symphony_doctor.formats.backup_manifest import Omission, SavedAccount, SavedStream, safe_name
 from symphony_doctor.formats.nats.jwt import Jwt, untimely
 from symphony_doctor.formats.nats.jwt_change import covers, issued_at, trusted_jwts
 from symphony_doctor.jetstream import resolvers
-from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.jetstream.client import JetStreamClient
 from symphony_doctor.jetstream.closing import has_own_subjects, is_trial, restoring
 from symphony_doctor.jetstream.concurrency import for_each
 from symphony_doctor.jetstream.errors import Code, RequestFailed
@@ -36,7 +36,7 @@ from symphony_doctor.model.mirroring import is_system_view
 from symphony_doctor.model.words import first_few
 from symphony_doctor.operations.shell import NodeFailed
 from symphony_doctor.polling import poll
-from symphony_doctor.reports.stream_progress import Progress
+from symphony_doctor.reports.stream_progress import StreamWorkProgress
 
 SUBJECTS: Final = (
     "$JS.API.STREAM.NAMES",
@@ -99,7 +99,7 @@ class AccountSaver:
         system = await self._clients.system(resolvers.SUBJECTS)
         await for_each(partial(self._read_jwt, system), self._jwts, _STREAMS_AT_ONCE)
 
-    async def _read_jwt(self, system: JetStream, key: str) -> None:
+    async def _read_jwt(self, system: JetStreamClient, key: str) -> None:
         """Look up the newest trusted JWT of the account ``key``, and choose it for the backup if it is an update.
 
         The servers' resolvers are asked first. If none returns a trusted JWT, the nodes' files are read. The account
@@ -152,7 +152,12 @@ class StreamSaver:
     """The copying of a plan's streams into a folder. ``saved`` and ``missing`` are the result."""
 
     def __init__(
-        self, plan: SavePlan, clients: AccountClients, folder: OpenFolder, earlier: EarlierCopies, progress: Progress
+        self,
+        plan: SavePlan,
+        clients: AccountClients,
+        folder: OpenFolder,
+        earlier: EarlierCopies,
+        progress: StreamWorkProgress,
     ) -> None:
         """Prepare to save the plan's streams to ``folder``. Unchanged ones are linked from ``earlier`` backups."""
         self._plan = plan
@@ -215,7 +220,7 @@ class StreamSaver:
                 self.saved[mirror.key] = mirror
                 self._progress.end(mirror.key, 0)
 
-    async def _save_with_retries(self, login: Login, account: str, phase: int) -> dict[str, str]:
+    async def _save_with_retries(self, login: RenewableLogin, account: str, phase: int) -> dict[str, str]:
         """Save an account's streams of one phase, and retry the failed ones on a new connection.
 
         Return the reason of each failure of the last attempt, by the name of the stream.
@@ -259,7 +264,7 @@ class StreamSaver:
         return ""
 
     async def _save_streams(
-        self, client: JetStream, account: str, phase: int, done: set[str], at_once: int, *, is_last_attempt: bool
+        self, client: JetStreamClient, account: str, phase: int, done: set[str], at_once: int, *, is_last_attempt: bool
     ) -> dict[str, str]:
         """Make one attempt to save the streams that an account has in a ``phase``, ``at_once`` at a time.
 
@@ -309,7 +314,7 @@ class StreamSaver:
         down = [node.name for node in self._clients.cluster.nodes if not node.is_up]
         return f"{error.reason}. Down: {first_few(down, 3)}" if down else error.reason
 
-    async def _save_stream(self, client: JetStream, account: str, name: str, relative: str, size: int) -> None:
+    async def _save_stream(self, client: JetStreamClient, account: str, name: str, relative: str, size: int) -> None:
         """Save or link a stream to the directory ``relative``, and add it to ``saved``. ``size`` is its planned bytes.
 
         The trial stream of a restore is skipped, and of a mirror in memory only the configuration is saved. Raises
@@ -350,7 +355,7 @@ class StreamSaver:
                 f"its messages are saved, but consumers do not respond: {first_few(live.unanswered, 3)}"
             )
 
-    async def _read_live_stream(self, client: JetStream, account: str, name: str) -> LiveStream | None:
+    async def _read_live_stream(self, client: JetStreamClient, account: str, name: str) -> LiveStream | None:
         """Query a stream and its consumers; ``None`` for an offline mirror in memory. Raises ``RequestFailed``.
 
         If the meta log has the stream, a consumer that does not respond counts only if the log has it too.

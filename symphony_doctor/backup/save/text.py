@@ -11,17 +11,17 @@ import msgspec
 
 from symphony_doctor.backup.save.plan import NO_ACCESS, SavePlan
 from symphony_doctor.backup.saved_gaps import Gaps, gap_warning
-from symphony_doctor.formats.backup_manifest import Manifest, Omission, SavedFile, SavedIdentity, SavedStream
+from symphony_doctor.formats.backup_manifest import BackupManifest, Omission, SavedFile, SavedIdentity, SavedStream
 from symphony_doctor.formats.printable import one_line
-from symphony_doctor.model.sizes import size_words
+from symphony_doctor.model.sizes import format_size
 from symphony_doctor.model.words import cut_middle, first_few, plural, wrap
-from symphony_doctor.sources.backups import Backup, Listed
+from symphony_doctor.sources.backups import Backup, ListedBackup
 
 _MAX_LISTED: Final = 8
 _WIDTH: Final = 79
 
 
-def names_of(manifest: Manifest) -> dict[str, str]:
+def names_of(manifest: BackupManifest) -> dict[str, str]:
     """Return the name of each account by its public key."""
     return {account.id: account.name for account in manifest.accounts}
 
@@ -29,11 +29,11 @@ def names_of(manifest: Manifest) -> dict[str, str]:
 def plan_lines(plan: SavePlan, directory: Path, free_bytes: int, account_names: Mapping[str, str]) -> Iterator[str]:
     """Yield the plan of a backup: its streams, the space that it needs, and the parts that it will lack."""
     streams = plan.streams
-    size = size_words(sum(stream.size for stream in streams))
+    size = format_size(sum(stream.size for stream in streams))
     yield f"Back up {plural(len(streams), 'stream')} ({size}) to {directory}"
     if unchanged := sum(1 for stream in streams if stream.space == 0):
         yield f"  Saved before, and probably unchanged: {plural(unchanged, 'stream')}"
-    yield f"  Space: about {size_words(plan.space)} needed, {size_words(free_bytes)} available"
+    yield f"  Space: about {format_size(plan.space)} needed, {format_size(free_bytes)} available"
     if plan.missing:
         yield "  The backup will be incomplete:"
         yield from (f"  {line}" for line in missing_lines(plan.missing, account_names))
@@ -114,7 +114,7 @@ def _totals(backup: Backup) -> str:
         count = totals[plural_noun]
         noun = singular if count == 1 else plural_noun
         parts.append(f"{count:,} {noun}")
-    parts.append(size_words(totals["bytes"]))
+    parts.append(format_size(totals["bytes"]))
     return ", ".join(parts)
 
 
@@ -129,7 +129,7 @@ def warning_lines(warnings: Iterable[str]) -> Iterator[str]:
         yield from _wrapped(f"Warning: {one_line(warning)}")
 
 
-def _warning_and_missing_lines(manifest: Manifest) -> Iterator[str]:
+def _warning_and_missing_lines(manifest: BackupManifest) -> Iterator[str]:
     """Yield the warnings of a backup, and the parts that it lacks."""
     yield from warning_lines(manifest.warnings)
     if manifest.missing:
@@ -180,7 +180,7 @@ def _describe_identity(identity: SavedIdentity | None) -> str:
     return "encrypted to a passphrase"
 
 
-def _contents_table(manifest: Manifest, *, is_detailed: bool) -> Iterator[str]:
+def _contents_table(manifest: BackupManifest, *, is_detailed: bool) -> Iterator[str]:
     """Yield a table with a row for each account, and with ``is_detailed`` for each of its streams."""
     account_names = names_of(manifest)
     streams_by_account = defaultdict(list)
@@ -206,7 +206,7 @@ def _streams_row(name: str, streams: list[SavedStream], last_seq: str) -> str:
     messages = sum(stream.messages for stream in streams if stream.files)
     consumers = sum(len(stream.consumers) for stream in streams)
     size = sum(file.size for file in _files_of(streams))
-    return _row(name, f"{messages:,}", last_seq, f"{consumers:,}", size_words(size, is_short=True))
+    return _row(name, f"{messages:,}", last_seq, f"{consumers:,}", format_size(size, is_short=True))
 
 
 def _files_of(streams: Iterable[SavedStream]) -> Iterator[SavedFile]:
@@ -249,7 +249,7 @@ def verified_lines(backup: Backup, damaged: Mapping[str, str], gaps: Gaps) -> It
         yield f"The digests of {file_count} match."
 
 
-def list_row(listed: Listed, accounts: Collection[str], streams: Collection[str]) -> dict[str, Any]:
+def list_row(listed: ListedBackup, accounts: Collection[str], streams: Collection[str]) -> dict[str, Any]:
     """Return the row of ``backup list`` for one folder. Its counts are ``None`` if the folder has no usable backup.
 
     If ``accounts`` or ``streams`` are given, only the matching streams are counted. The backup is reported as
@@ -280,7 +280,9 @@ def list_row(listed: Listed, accounts: Collection[str], streams: Collection[str]
     }
 
 
-def _select_streams(manifest: Manifest, accounts: Collection[str], stream_names: Collection[str]) -> list[SavedStream]:
+def _select_streams(
+    manifest: BackupManifest, accounts: Collection[str], stream_names: Collection[str]
+) -> list[SavedStream]:
     """Filter the streams by the key or name of their account, and by their own name. An empty filter selects all."""
     account_names = names_of(manifest)
     streams = list(manifest.streams)
@@ -301,7 +303,7 @@ def list_lines(rows: Collection[dict[str, Any]]) -> Iterator[str]:
         name = Path(row["path"]).name
         # the count is ``None`` for an unusable backup, and 0 if no stream matches the filter
         if row["streams"]:
-            size = size_words(row["bytes"], is_short=True)
+            size = format_size(row["bytes"], is_short=True)
             yield format_row(name, row["state"], row["streams"], f"{row['messages']:,}", size)
         else:
             yield format_row(name, row["state"], "-", "-", "-")

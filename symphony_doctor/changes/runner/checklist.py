@@ -6,9 +6,9 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
 from symphony_doctor.changes.dialogue import Dialogue
-from symphony_doctor.changes.runner.step import ChangeStep, StepKey, StepResult
+from symphony_doctor.changes.runner.step import ChangeStep, ChecklistLine, StepKey
 from symphony_doctor.formats.printable import one_line
-from symphony_doctor.model.plan import Verdict
+from symphony_doctor.model.plan import StepVerdict
 from symphony_doctor.model.words import wrap
 
 _PLAN_WIDTH: Final = 79
@@ -62,7 +62,7 @@ class Checklist:
             for detail in step.details:
                 yield from wrap(one_line(detail), _PLAN_WIDTH, indentation, f"{indentation}  ")
 
-    def tick(self, result: StepResult, seconds: float | None = None) -> None:
+    def tick(self, result: ChecklistLine, seconds: float | None = None) -> None:
         """Print the line of a step that has ended, with the time that it took."""
         number = self.number(*result.keys)
         self._ended_numbers.add(number)
@@ -71,12 +71,12 @@ class Checklist:
         if self._is_shown:
             self._dialogue.show([line, f"    {result.detail}"] if result.detail else [line])
 
-    def marked(self, text: str, verdict: Verdict) -> str:
+    def marked(self, text: str, verdict: StepVerdict) -> str:
         """Return a text as one line that begins with the symbol of a verdict, such as a check mark."""
         return f"{self._symbol_of(verdict)} {one_line(text)}"
 
-    def _symbol_of(self, verdict: Verdict) -> str:
-        if verdict in {Verdict.NOT_NEEDED, Verdict.LEFT_OUT}:
+    def _symbol_of(self, verdict: StepVerdict) -> str:
+        if verdict in {StepVerdict.NOT_NEEDED, StepVerdict.LEFT_OUT}:
             return self._dialogue.symbol("\N{EN DASH}", "-")
         if verdict.is_failure:
             return self._dialogue.symbol("\N{BALLOT X}", "x")

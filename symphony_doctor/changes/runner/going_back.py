@@ -10,14 +10,14 @@ from symphony_doctor.changes.footprints import node_at
 from symphony_doctor.changes.launches import StoppedNode
 from symphony_doctor.changes.restarter import Restarter, operation_for
 from symphony_doctor.changes.runner.checklist import Checklist
-from symphony_doctor.changes.runner.step import ChangeStep, Setback, Undoing
-from symphony_doctor.changes.session import Change, ChangeSession, GateRefused
+from symphony_doctor.changes.runner.step import ChangeStep, RollbackLine, Setback
+from symphony_doctor.changes.session import ChangeSession, ConfirmedChange, GateRefused
 from symphony_doctor.jetstream.errors import FAILURES
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.command import doctor_line
-from symphony_doctor.model.plan import Verdict
+from symphony_doctor.model.plan import StepVerdict
 from symphony_doctor.safety.client_service import could_restart, failed_nodes, lost_writes
-from symphony_doctor.safety.gate import Consent, Gate
+from symphony_doctor.safety.gate import AcceptedRisks, Gate
 
 
 class WayBack(Struct, frozen=True):
@@ -59,7 +59,9 @@ def lost_service(session: ChangeSession, before: Cluster) -> list[str]:
     return [*losses, *lost_writes(before, session.cluster)]
 
 
-async def go_back(change: Change, before: Cluster, steps: Sequence[ChangeStep], checklist: Checklist) -> WayBack:
+async def go_back(
+    change: ConfirmedChange, before: Cluster, steps: Sequence[ChangeStep], checklist: Checklist
+) -> WayBack:
     """Undo the begun ``steps`` of a failed change as far as that is safe, the last one first.
 
     Then start the nodes that the change has stopped, and restart those that have got their former files back.
@@ -71,7 +73,7 @@ async def go_back(change: Change, before: Cluster, steps: Sequence[ChangeStep], 
 
     undo_results = await _undo_steps(change, steps, setback)
     successes = [result for result in undo_results if not result.has_failed]
-    actions = [checklist.marked(result.text, Verdict.DONE) for result in successes]
+    actions = [checklist.marked(result.text, StepVerdict.DONE) for result in successes]
     problems = [result.text for result in undo_results if result.has_failed]
 
     nodes_with_restored_files = {result.node for result in successes}
@@ -79,9 +81,9 @@ async def go_back(change: Change, before: Cluster, steps: Sequence[ChangeStep], 
     return WayBack((*actions, *restarts.actions), (*problems, *restarts.problems))
 
 
-async def _undo_steps(change: Change, steps: Sequence[ChangeStep], setback: Setback) -> list[Undoing]:
+async def _undo_steps(change: ConfirmedChange, steps: Sequence[ChangeStep], setback: Setback) -> list[RollbackLine]:
     """Undo steps from the last one backwards. Stop at a final step: it cannot be undone, so earlier ones must stay."""
-    results: list[Undoing] = []
+    results: list[RollbackLine] = []
     for step in reversed(steps):
         if step.is_final:
             break
@@ -90,7 +92,7 @@ async def _undo_steps(change: Change, steps: Sequence[ChangeStep], setback: Setb
 
 
 async def _start_stopped_nodes(
-    change: Change, before: Cluster, nodes_with_restored_files: Container[str | None], checklist: Checklist
+    change: ConfirmedChange, before: Cluster, nodes_with_restored_files: Container[str | None], checklist: Checklist
 ) -> WayBack:
     """Start the nodes that a failed change has stopped, and return what succeeded and what failed.
 
@@ -107,7 +109,7 @@ async def _start_stopped_nodes(
         if problem := await _start_again(change, stopped, before):
             problems.append(problem)
         else:
-            actions.append(checklist.marked(f"started again: {name}", Verdict.DONE))
+            actions.append(checklist.marked(f"started again: {name}", StepVerdict.DONE))
     return WayBack(tuple(actions), tuple(problems))
 
 
@@ -137,17 +139,17 @@ def _assess_setback(session: ChangeSession, before: Cluster) -> Setback:
             continue
         # a running server needs a restart for its former files, so these return only if the gate allows that
         accepted_risks = _without_losses(stopped)
-        if node.is_down or not Gate(cluster).without_consent((node.name,), operation_for(node), accepted_risks):
+        if node.is_down or not Gate(cluster).unaccepted_refusals((node.name,), operation_for(node), accepted_risks):
             restorable_nodes.add(stopped.shell.name)
     return Setback(frozenset(restorable_nodes), has_lost_writes=any(lost_writes(before, cluster)))
 
 
-def _without_losses(stopped: StoppedNode) -> Consent:
+def _without_losses(stopped: StoppedNode) -> AcceptedRisks:
     """Return those accepted risks of a node's stop that also apply when the runner goes back: no loss of data."""
-    return Consent(pauses=stopped.consent.pauses, unknown=stopped.consent.unknown)
+    return AcceptedRisks(pauses=stopped.accepted_risks.pauses, unknown=stopped.accepted_risks.unknown)
 
 
-async def _start_again(change: Change, stopped: StoppedNode, before: Cluster) -> str:
+async def _start_again(change: ConfirmedChange, stopped: StoppedNode, before: Cluster) -> str:
     """Start a node that is down, or restart one whose files were restored, and wait until it is up.
 
     Return a sentence on the failure; empty after a success. A node that is down starts only under the name that it had
@@ -168,7 +170,7 @@ async def _start_again(change: Change, stopped: StoppedNode, before: Cluster) ->
         diagnosis_before = await restarter.control(shell, operation_for(node))
         await restarter.recover(node.name, diagnosis_before, is_up_enough=True, is_repair=True)
     except GateRefused as refusal:
-        return f"{node.name} {consequence}: {refusal.objection.clause}."
+        return f"{node.name} {consequence}: {refusal.gate_refusal.clause}."
     except FAILURES as error:
         # omit the quoted lines of the server's log, with their heading
         first_line, _, _ = str(error).partition("\n")

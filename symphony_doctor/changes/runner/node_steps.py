@@ -17,17 +17,17 @@ from symphony_doctor.changes.restarter import (
     wrong_service_advice,
 )
 from symphony_doctor.changes.runner.record import STARTING, PlanRecord
-from symphony_doctor.changes.runner.step import ChangeStep, StepResult
-from symphony_doctor.changes.session import Change, ChangeSession, GateRefused
+from symphony_doctor.changes.runner.step import ChangeStep, ChecklistLine
+from symphony_doctor.changes.session import ChangeSession, ConfirmedChange, GateRefused
 from symphony_doctor.changes.system_access import KeyAddition, KeyPlan, adding_key
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Operation, repair_advice
 from symphony_doctor.model.lookup import node_of
-from symphony_doctor.model.plan import Verdict
+from symphony_doctor.model.plan import StepVerdict
 from symphony_doctor.model.report import Report
 from symphony_doctor.model.words import plural
 from symphony_doctor.operations.shell import NodeFailed, NodeShell
-from symphony_doctor.safety.gate import Consent
+from symphony_doctor.safety.gate import AcceptedRisks
 from symphony_doctor.safety.recovery import server_id
 
 STOPPING: Final = "stopping"
@@ -43,7 +43,7 @@ class RestartNode(ChangeStep):
         self,
         name: str,
         record: PlanRecord,
-        consent: Consent,
+        accepted_risks: AcceptedRisks,
         *,
         command: str = "",
         within: float = RECOVERY_SECONDS,
@@ -51,13 +51,13 @@ class RestartNode(ChangeStep):
     ) -> None:
         """Plan the restart of the node ``name``, whose progress is written to ``record``.
 
-        ``consent`` has the risks that the user accepts. ``command`` is a shell command to run while the node is down.
-        The node must recover ``within`` so many seconds. ``later_nodes`` are restarted after this one.
+        ``accepted_risks`` has the risks that the user accepts. ``command`` is a shell command to run while the node is
+        down. The node must recover ``within`` so many seconds. ``later_nodes`` are restarted after this one.
         """
         self.where = name
         self.title = f"Restart {name}"
         self._record = record
-        self._consent = consent
+        self._consent = accepted_risks
         self._command = command
         self._within = within
         self._later_nodes = later_nodes
@@ -77,11 +77,11 @@ class RestartNode(ChangeStep):
             return bool(old_id) and server_id(cluster, self.where) not in {old_id, ""}
         return last.phase in {STARTING, journals.DONE}
 
-    async def is_done(self, change: Change) -> bool:
+    async def is_done(self, change: ConfirmedChange) -> bool:
         """Tell whether an earlier call has restarted the node."""
         return self.has_restarted(change.session.cluster)
 
-    async def apply(self, change: Change) -> Sequence[StepResult] | None:
+    async def apply(self, change: ConfirmedChange) -> Sequence[ChecklistLine] | None:
         """Restart the node and wait until it has recovered. Raises ``GateRefused`` or ``RestartFailed``.
 
         If the step has a command, stop the node, run the command, and start the node. If an interrupted call has
@@ -113,7 +113,7 @@ class RestartNode(ChangeStep):
         await restarter.recover(name, baseline, is_up_enough=is_up_enough, former=server_id(cluster_before, name))
         return None
 
-    def _record_operation(self, change: Change, operation: Operation) -> None:
+    def _record_operation(self, change: ConfirmedChange, operation: Operation) -> None:
         """Record an operation right before it. The ID of the stopping server lets a later call detect the restart."""
         if operation is Operation.START:
             self._record.write(self, STARTING)
@@ -136,7 +136,7 @@ class RestartNode(ChangeStep):
         try:
             await restarter.operate(shell, Operation.START)
         except GateRefused as refusal:
-            raise RestartFailed(f"{shell.name} is down, and was not started: {refusal.objection.sentence}") from None
+            raise RestartFailed(f"{shell.name} is down, and was not started: {refusal.gate_refusal.sentence}") from None
 
 
 def missing_accounts(report: Report) -> set[str]:
@@ -154,7 +154,7 @@ async def await_new_accounts(session: ChangeSession, missing_before: set[str], s
         return
     goal = f"until all nodes have {plural(len(finding_ids), 'new account')}"
     if not await session.wait_for(lambda report: finding_ids.isdisjoint(missing_accounts(report)), seconds, goal=goal):
-        session.dialogue.tell(f"Some nodes still lack new accounts. {repair_advice()}")
+        session.dialogue.notify(f"Some nodes still lack new accounts. {repair_advice()}")
 
 
 class AddSystemKey(ChangeStep):
@@ -167,7 +167,7 @@ class AddSystemKey(ChangeStep):
         self._plan = plan
         self.details = plan.lines
 
-    async def apply(self, change: Change) -> None:
+    async def apply(self, change: ConfirmedChange) -> None:
         """Add the key, and push it to all servers. Raises ``KeyFailed``."""
         async with adding_key(change, self._plan):
             pass
@@ -183,7 +183,7 @@ class PrepareSystemKey(ChangeStep):
         self.addition = KeyAddition(session, plan)
         self.details = plan.lines
 
-    async def apply(self, change: Change) -> None:  # noqa: ARG002 - the addition has the session
+    async def apply(self, change: ConfirmedChange) -> None:  # noqa: ARG002 - the addition has the session
         """Schedule the key for the next start of its node."""
         await self.addition.begin()
 
@@ -201,12 +201,12 @@ class SpreadSystemKey(ChangeStep):
     def __init__(self, preparation: PrepareSystemKey) -> None:
         self._addition = preparation.addition
 
-    async def apply(self, change: Change) -> Sequence[StepResult]:  # noqa: ARG002 - the addition has the session
+    async def apply(self, change: ConfirmedChange) -> Sequence[ChecklistLine]:  # noqa: ARG002 - the addition has the session
         """Push the key to the nodes that may still lack it. A failure does not end the plan."""
         if self._addition.awaits_start:
-            return self.result(Verdict.LEFT_OUT, "the node that was to read the key has not started")
+            return self.result(StepVerdict.LEFT_OUT, "the node that was to read the key has not started")
         await self._addition.finish()
-        return self.result(Verdict.DONE if self._addition.is_accepted else Verdict.FAILED)
+        return self.result(StepVerdict.DONE if self._addition.is_accepted else StepVerdict.FAILED)
 
 
 def key_steps(plan: KeyPlan | None, session: ChangeSession) -> tuple[list[ChangeStep], list[ChangeStep]]:

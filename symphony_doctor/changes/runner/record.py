@@ -24,7 +24,7 @@ RESUMABLE_SECONDS: Final = 12 * 3600.0
 """Seconds for which an unfinished restart can be continued. A later call has another reason, and needs every node."""
 
 
-class Recorded(Protocol):
+class RecordableStep(Protocol):
     """A step that can have entries in a ``PlanRecord``. ``action`` and ``where`` identify it."""
 
     action: str
@@ -32,7 +32,7 @@ class Recorded(Protocol):
     title: str
 
 
-class Job(NamedTuple):
+class PlanJob(NamedTuple):
     """The identity of a command's task. A later call with the same job continues an unfinished plan."""
 
     cluster: str
@@ -40,7 +40,7 @@ class Job(NamedTuple):
     digest: str
 
     @classmethod
-    def of(cls, cluster: str, *description: object) -> Job:
+    def of(cls, cluster: str, *description: object) -> PlanJob:
         """Return the job with a description. Only its digest is stored, because it can contain a secret."""
         return cls(cluster, hashlib.sha256(json.dumps(description).encode()).hexdigest()[:16])
 
@@ -48,7 +48,7 @@ class Job(NamedTuple):
 class PlanRecord:
     """The journal entries of one plan. None has the phase ``began``, so `fix undo` does not take it for a repair."""
 
-    def __init__(self, journal: Journal, job: Job, earlier: Iterable[JournalEntry] = ()) -> None:
+    def __init__(self, journal: Journal, job: PlanJob, earlier: Iterable[JournalEntry] = ()) -> None:
         """Begin a record, or continue the one that has the ``earlier`` entries."""
         self.journal = journal
         self.job = job
@@ -58,22 +58,27 @@ class PlanRecord:
         plan_ids = (entry.step.rpartition("-")[0] for entry in self.last.values())
         self._plan_id = next(plan_ids, secrets.token_hex(3))
 
-    def last_of(self, step: Recorded) -> JournalEntry | None:
+    def last_of(self, step: RecordableStep) -> JournalEntry | None:
         """Return the last entry of a step, from this call or an earlier one."""
         return self.last.get((step.action, step.where))
 
-    def phase_of(self, step: Recorded) -> str:
+    def phase_of(self, step: RecordableStep) -> str:
         """Return how far a step has come."""
         entry = self.last_of(step)
         return journals.PLANNED if entry is None else entry.phase
 
-    def plan(self, steps: Iterable[Recorded]) -> None:
+    def plan(self, steps: Iterable[RecordableStep]) -> None:
         """Write the steps that have no entry yet, so that the record is unfinished until all are done."""
         new_steps = [step for step in steps if step.action and self.last_of(step) is None]
         self.journal.append(*(self._remember(step, journals.PLANNED) for step in new_steps))
 
     def write(
-        self, step: Recorded, phase: str, words: str = "", facts: Mapping[str, Any] | None = None, server: str = ""
+        self,
+        step: RecordableStep,
+        phase: str,
+        words: str = "",
+        facts: Mapping[str, Any] | None = None,
+        server: str = "",
     ) -> None:
         """Write the phase of a step, with the ``facts`` that a later call cannot read from the cluster.
 
@@ -82,7 +87,7 @@ class PlanRecord:
         if step.action:
             self.journal.append(self._remember(step, phase, words, facts, server))
 
-    def fail(self, step: Recorded, why: str) -> None:
+    def fail(self, step: RecordableStep, why: str) -> None:
         """Add the reason of a failure to the last phase of a step."""
         if entry := self.last_of(step):
             self.journal.append(replace(entry, at=journals.now(), words=why))
@@ -95,7 +100,12 @@ class PlanRecord:
                 self.journal.append(self.last[key])
 
     def _remember(
-        self, step: Recorded, phase: str, message: str = "", facts: Mapping[str, Any] | None = None, server: str = ""
+        self,
+        step: RecordableStep,
+        phase: str,
+        message: str = "",
+        facts: Mapping[str, Any] | None = None,
+        server: str = "",
     ) -> JournalEntry:
         """Make a new entry the last one of a step, and return it."""
         last = self.last_of(step)
@@ -108,7 +118,7 @@ class PlanRecord:
         return entry
 
 
-def open_record(journal: Journal, job: Job, *, now: float | None = None) -> PlanRecord:
+def open_record(journal: Journal, job: PlanJob, *, now: float | None = None) -> PlanRecord:
     """Return the record of a job's last plan, so that the command continues it. Return a new one if that is finished.
 
     ``now`` is the present time in Unix seconds. If it is given, a plan that has made no progress for
@@ -128,7 +138,7 @@ def open_record(journal: Journal, job: Job, *, now: float | None = None) -> Plan
     return record if is_unfinished and is_recent else PlanRecord(journal, job)
 
 
-def _entries_of_last_plan(entries: Sequence[JournalEntry], job: Job) -> list[JournalEntry]:
+def _entries_of_last_plan(entries: Sequence[JournalEntry], job: PlanJob) -> list[JournalEntry]:
     """Return the journal entries of the last plan that ran for a job; empty if the job has never run.
 
     The ID of a step is the ID of its plan and a number, as in PLAN-1 and PLAN-2.

@@ -8,15 +8,15 @@ from contextlib import ExitStack, suppress
 from symphony_doctor.changes import journal as journals
 from symphony_doctor.changes.runner.checklist import Checklist
 from symphony_doctor.changes.runner.going_back import WayBack, go_back, lost_service
-from symphony_doctor.changes.runner.record import RUNNING, Job, PlanRecord
-from symphony_doctor.changes.runner.step import ChangeStep, StepResult
-from symphony_doctor.changes.session import Change, ChangeSession
-from symphony_doctor.changes.unfinished_work import Work, WorkFile
+from symphony_doctor.changes.runner.record import RUNNING, PlanJob, PlanRecord
+from symphony_doctor.changes.runner.step import ChangeStep, ChecklistLine
+from symphony_doctor.changes.session import ChangeSession, ConfirmedChange
+from symphony_doctor.changes.unfinished_work import PlannedWork, WorkFile
 from symphony_doctor.errors import DoctorError, JournalError, NotDoneError
 from symphony_doctor.jetstream.errors import FAILURES
 from symphony_doctor.model import timing
 from symphony_doctor.model.cluster import Cluster
-from symphony_doctor.model.plan import Verdict
+from symphony_doctor.model.plan import StepVerdict
 from symphony_doctor.polling import now, poll
 
 
@@ -33,10 +33,10 @@ class PlanFailed(NotDoneError):  # noqa: N818 - named by what it is
         self.way_back = way_back
         self.step = step
 
-    def raise_if_input_is_wrong(self, tell: Callable[[str], None]) -> None:
+    def raise_if_input_is_wrong(self, notify: Callable[[str], None]) -> None:
         """Raise the cause itself if it has another exit status, such as a journal that cannot be written."""
         if isinstance(self.cause, DoctorError) and self.cause.exit_code != self.exit_code:
-            tell(self.way_back.text)
+            notify(self.way_back.text)
             raise self.cause from None
 
 
@@ -49,13 +49,15 @@ class Runner:
     def __init__(self, session: ChangeSession, checklist: Checklist, record: PlanRecord | None = None) -> None:
         """Prepare to run steps. They need a ``record`` unless they write their own."""
         self._session = session
-        self._record = record or PlanRecord(session.journal, Job.of(""))
+        self._record = record or PlanRecord(session.journal, PlanJob.of(""))
         self._checklist = checklist
         self._before: Cluster | None = None
         """the cluster before the first step, which shows what clients could do"""
         self._begun_steps: list[ChangeStep] = []
 
-    async def run_plan(self, change: Change, steps: Sequence[ChangeStep], work: Work | None = None) -> None:
+    async def run_plan(
+        self, change: ConfirmedChange, steps: Sequence[ChangeStep], work: PlannedWork | None = None
+    ) -> None:
         """Write a whole plan to the journal, execute it, and verify that clients can work as before.
 
         Raises ``PlanFailed``. ``work`` describes the plan in a file beside the journal. If the plan fails or is
@@ -75,7 +77,7 @@ class Runner:
                 work_file.keep()
                 raise
 
-    async def run(self, change: Change, steps: Iterable[ChangeStep]) -> None:
+    async def run(self, change: ConfirmedChange, steps: Iterable[ChangeStep]) -> None:
         """Execute the steps that are not done, in their order. After a failure, go back and raise ``PlanFailed``.
 
         A generator can choose each step from the state after the one before it.
@@ -87,7 +89,7 @@ class Runner:
                 open_steps.callback(step.close)
                 await self._run_step(change, step)
 
-    async def _run_step(self, change: Change, step: ChangeStep) -> None:
+    async def _run_step(self, change: ConfirmedChange, step: ChangeStep) -> None:
         """Execute one step, record it as done, and print its lines with the time that it took.
 
         After a failure, record and print that, undo what can safely be undone, and raise ``PlanFailed``.
@@ -102,28 +104,28 @@ class Runner:
             # a journal that cannot be written may be the failure, and must not prevent the way back
             with suppress(JournalError):
                 self._record.fail(step, str(error))
-            self._checklist.tick(StepResult(step.keys, step.title, Verdict.FAILED), now() - began_at)
+            self._checklist.tick(ChecklistLine(step.keys, step.title, StepVerdict.FAILED), now() - began_at)
             way_back = await self._go_back(change)
             raise PlanFailed(error, way_back, step) from None
         for result in results:
             self._checklist.tick(result, now() - began_at)
 
-    async def _apply(self, change: Change, step: ChangeStep) -> Sequence[StepResult]:
+    async def _apply(self, change: ConfirmedChange, step: ChangeStep) -> Sequence[ChecklistLine]:
         """Apply a step unless it is done already, and return its lines for the screen."""
         if await step.is_done(change):
-            return step.result(Verdict.NOT_NEEDED)
+            return step.result(StepVerdict.NOT_NEEDED)
         self._begun_steps.append(step)
         # a step that an earlier call has begun keeps its phase, from which it continues
         if self._record.phase_of(step) == journals.PLANNED:
             self._record.write(step, RUNNING)
         results = await step.apply(change)
-        return step.result(Verdict.DONE) if results is None else results
+        return step.result(StepVerdict.DONE) if results is None else results
 
     def _record_done(self, step: ChangeStep) -> None:
         if self._record.phase_of(step) != journals.DONE:
             self._record.write(step, journals.DONE)
 
-    async def verify_service(self, change: Change) -> None:
+    async def verify_service(self, change: ConfirmedChange) -> None:
         """Check after the last step that clients can do all that they could before the first one.
 
         A loss of service gets the time of an election to disappear, unless a node was left stopped. If it stays, undo
@@ -143,12 +145,12 @@ class Runner:
                     return
                 if _is_left_stopped(session):
                     break
-                wait.obstacle = losses[0]
+                wait.blocker = losses[0]
         error = ServiceLost(f"Clients can do less than before the change: {'; '.join(losses)}.")
         way_back = await self._go_back(change)
         raise PlanFailed(error, way_back)
 
-    async def _go_back(self, change: Change) -> WayBack:
+    async def _go_back(self, change: ConfirmedChange) -> WayBack:
         """Undo the begun steps as far as that is safe, start the stopped nodes again, and return the result.
 
         Afterwards the runner forgets these steps and nodes, so that a later failure undoes nothing twice.

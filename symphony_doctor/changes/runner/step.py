@@ -8,14 +8,14 @@ from typing import TypeAlias
 
 from msgspec import Struct
 
-from symphony_doctor.changes.session import Change
-from symphony_doctor.model.plan import Verdict
+from symphony_doctor.changes.session import ConfirmedChange
+from symphony_doctor.model.plan import StepVerdict
 
 StepKey: TypeAlias = tuple[str, ...]
 """The identity of a step within a command. It stays the same if the step is planned again."""
 
 
-class StepResult(Struct, frozen=True):
+class ChecklistLine(Struct, frozen=True):
     """The line that reports the end of a step on the screen. A ``detail`` gets a further line.
 
     ``keys`` identify the step. The line gets the number that the plan has for the first of them.
@@ -23,7 +23,7 @@ class StepResult(Struct, frozen=True):
 
     keys: tuple[StepKey, ...]
     title: str
-    verdict: Verdict = Verdict.DONE
+    verdict: StepVerdict = StepVerdict.DONE
     detail: str = ""
 
 
@@ -35,7 +35,7 @@ class Setback(Struct, frozen=True):
     has_lost_writes: bool
 
 
-class Undoing(Struct, frozen=True):
+class RollbackLine(Struct, frozen=True):
     """The line that reports the undo of a step. ``node`` is a node that must start to load its former files."""
 
     text: str
@@ -47,7 +47,7 @@ class ChangeStep(ABC):
     """One step of a plan. It must be safe to run again after an interruption at any point.
 
     A step that stops a node needs no ``undo`` for that: after a failure, the runner starts such nodes again,
-    unless the step has called ``Change.leave_stopped``.
+    unless the step has called ``ConfirmedChange.leave_stopped``.
     """
 
     action = ""
@@ -66,24 +66,24 @@ class ChangeStep(ABC):
         """Return the identity of the step, followed by those of the steps that an earlier plan has in its place."""
         return ((self.action, self.where),)
 
-    async def is_done(self, change: Change) -> bool:  # noqa: ARG002 - for subclasses
+    async def is_done(self, change: ConfirmedChange) -> bool:  # noqa: ARG002 - for subclasses
         """Tell whether the cluster, or the record of an earlier call, shows that nothing is left to do."""
         return False
 
     @abstractmethod
-    async def apply(self, change: Change) -> Sequence[StepResult] | None:
+    async def apply(self, change: ConfirmedChange) -> Sequence[ChecklistLine] | None:
         """Make the change, and check its effect. Raise one of ``FAILURES`` to end the plan.
 
         Return the lines for the screen; ``None`` for one line that reports the step as done.
         """
 
-    async def undo(self, change: Change, setback: Setback) -> Sequence[Undoing]:  # noqa: ARG002 - for subclasses
+    async def undo(self, change: ConfirmedChange, setback: Setback) -> Sequence[RollbackLine]:  # noqa: ARG002 - for subclasses
         """Take back the part of the step that has caused a setback, as far as that is safe. By default it stays."""
         return ()
 
     def close(self) -> None:  # noqa: B027 - few steps need it
         """Release what the step has kept for the steps after it. This is called however the plan ends."""
 
-    def result(self, verdict: Verdict, detail: str = "") -> Sequence[StepResult]:
+    def result(self, verdict: StepVerdict, detail: str = "") -> Sequence[ChecklistLine]:
         """Return the one line of this step."""
-        return (StepResult(self.keys, self.title, verdict, detail),)
+        return (ChecklistLine(self.keys, self.title, verdict, detail),)

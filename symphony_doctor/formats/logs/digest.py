@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.formats.logs.complaints import Concern, Tallies, Tally, concern_of, read_complaint
 from symphony_doctor.formats.logs.history import MAX_ENTRIES, HistoryBuilder, history_lines, read_fact
-from symphony_doctor.formats.logs.lines import MAX_LINE, Clock, LogLine, last_time, owner_of, read_line
+from symphony_doctor.formats.logs.lines import MAX_LINE, LogClock, LogLine, last_time, owner_of, read_line
 from symphony_doctor.formats.logs.messages import (
     LineKind,
     Statement,
@@ -25,7 +25,7 @@ from symphony_doctor.formats.logs.messages import (
     last_start,
     loading_statements,
     read_message,
-    route_marks,
+    route_statements,
     stored_streams,
 )
 from symphony_doctor.formats.patterns import lazy_pattern
@@ -189,7 +189,7 @@ class LogDigest:
         self._time_searches = 0  # how often the time of a line without one was searched for, which is limited
         # the position in the current file
         self._file = ""
-        self._clock = Clock()
+        self._clock = LogClock()
         self._line_number = 0
         self._offset = 0
         self._partial_line = b""
@@ -197,7 +197,7 @@ class LogDigest:
         self._knows_line_numbers = True
         self._reversed_lines = 0  # the number of lines of a file whose order was reversed, or 0
 
-    def begin(self, file: str, offset: int, clock: Clock, *, reversed_lines: int = 0) -> None:
+    def begin(self, file: str, offset: int, clock: LogClock, *, reversed_lines: int = 0) -> None:
         """Start the next file at ``offset``, and skip a partial first line.
 
         ``reversed_lines`` is the file's number of lines if they arrive in reverse order.
@@ -288,7 +288,9 @@ class LogDigest:
         frequent statements. The loop merges both kinds of lines by their offsets, so that all are applied in the
         order of the file.
         """
-        frequent_statements = merge(route_marks(data), loading_statements(data, mixed=self._mixed), key=itemgetter(0))
+        frequent_statements = merge(
+            route_statements(data), loading_statements(data, mixed=self._mixed), key=itemgetter(0)
+        )
         no_more_statements = len(data), None
         offset, statement = next(frequent_statements, no_more_statements)
         for fragment_offset, line_start, raw, where in self._matching_lines(data):
@@ -634,7 +636,7 @@ class LogDigest:
 
 
 @lru_cache(maxsize=4 * _MAX_ROUTES)
-def _opened_at(line: bytes, clock: Clock) -> float | None:
+def _opened_at(line: bytes, clock: LogClock) -> float | None:
     """Return the time of the line on a new route. While routes are refused, each complaint asks for many of them."""
     return read_line(line, clock).at
 
@@ -751,7 +753,7 @@ def _has_cleaned_up(service: _ServiceState) -> bool:
     return (
         service.started_at is not None
         and service.quorum_at is not None
-        and service.quorum_at - service.started_at < timing.ORPHAN_SWEEP
+        and service.quorum_at - service.started_at < timing.ORPHAN_CLEANUP
     )
 
 

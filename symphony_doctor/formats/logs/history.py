@@ -12,9 +12,9 @@ from msgspec import Struct
 
 from symphony_doctor.formats.logs.messages import (
     MESSAGES,
-    Fact,
+    HistoryFact,
     LineKind,
-    Message,
+    MessageRule,
     fewest_fragments,
     is_of_route,
     is_quiet,
@@ -42,7 +42,7 @@ _MAX_ELECTIONS_PER_SECOND: Final = 10
 _OF_CLIENT: Final = lazy_pattern(r" - [cwm]id:\d")
 
 
-def _rows_by_fragment() -> Iterator[tuple[str, Message]]:
+def _rows_by_fragment() -> Iterator[tuple[str, MessageRule]]:
     for row in MESSAGES:
         if row.history:
             yield from ((fragment, row) for fragment in row.fragments)
@@ -77,7 +77,7 @@ def history_lines(data: bytes) -> Iterator[tuple[int, bytes, bytes]]:
         yield line_start, data[line_start:line_end], fragment
 
 
-def read_fact(message: str) -> Fact | None:
+def read_fact(message: str) -> HistoryFact | None:
     """Return what a line adds to the history. Lines about clients do not count: they quote what tenants choose."""
     if is_quiet(message) or _OF_CLIENT.search(message):
         return None
@@ -95,10 +95,10 @@ class HistoryBuilder:
     def __init__(self, max_entries: int = MAX_ENTRIES) -> None:
         self._max_entries = max_entries
         self._runs_by_kind: dict[EntryKind, deque[_LineRun]] = {}
-        self._open_runs: dict[Fact, _LineRun] = {}
+        self._open_runs: dict[HistoryFact, _LineRun] = {}
         self._complete_since: float | None = None
 
-    def add(self, fact: Fact, logged_at: float, since: float | None = None) -> None:
+    def add(self, fact: HistoryFact, logged_at: float, since: float | None = None) -> None:
         """Add the fact that the next line states. If an equal line came shortly before, extend its run instead.
 
         A run is one entry of the history, for equal lines in close succession; only some kinds form longer runs.
@@ -144,14 +144,14 @@ class HistoryBuilder:
         return History(tuple(sorted(entries, key=attrgetter("at"))), self._complete_since)
 
 
-_STALLED: Final = Fact(EntryKind.STALLED)
-_NO_META_LEADER: Final = Fact(EntryKind.NO_META_LEADER)
+_STALLED: Final = HistoryFact(EntryKind.STALLED)
+_NO_META_LEADER: Final = HistoryFact(EntryKind.NO_META_LEADER)
 
 
 class _LineRun(Struct, gc=False):
     """Equal lines that follow each other closely, from the time ``at`` to ``until``."""
 
-    fact: Fact
+    fact: HistoryFact
     at: float
     until: float
     count: int = 1

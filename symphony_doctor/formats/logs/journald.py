@@ -29,7 +29,7 @@ _COMMON: Final = (
 )
 
 
-class Selection(msgspec.Struct, frozen=True):
+class JournaldQuery(msgspec.Struct, frozen=True):
     """The entries to request from journalctl, and the limits of its output. ``verb`` asks another host for it."""
 
     verb: str
@@ -51,9 +51,9 @@ class Selection(msgspec.Struct, frozen=True):
         return output.count(b"\n") >= self.most_entries or len(output) >= self.most_bytes
 
 
-RECENT: Final = Selection("J", (), MAX_ENTRIES, MAX_BYTES, 5, 20)
-LONG: Final = Selection("T", (), 10 * MAX_ENTRIES, 4 * MAX_BYTES, 30, 30)
-KERNEL: Final = Selection("K", ("--priority=err", "_TRANSPORT=kernel"), MAX_ENTRIES, MAX_BYTES, 10, 10)
+RECENT: Final = JournaldQuery("J", (), MAX_ENTRIES, MAX_BYTES, 5, 20)
+LONG: Final = JournaldQuery("T", (), 10 * MAX_ENTRIES, 4 * MAX_BYTES, 30, 30)
+KERNEL: Final = JournaldQuery("K", ("--priority=err", "_TRANSPORT=kernel"), MAX_ENTRIES, MAX_BYTES, 10, 10)
 """The errors of the kernel in all boots, for the processes that it has killed. It takes no unit."""
 
 _LATEST: Final = 2**55

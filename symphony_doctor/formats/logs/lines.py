@@ -34,7 +34,7 @@ class LogLine(Struct, frozen=True):
     message: str
 
 
-class Clock(Struct, frozen=True):
+class LogClock(Struct, frozen=True):
     """How to read times without a zone (``zone`` is ``None`` for that of this machine) or without a year."""
 
     zone: tzinfo | None = None
@@ -92,7 +92,7 @@ def owner_of(line: LogLine) -> str:
     return line.service or line.host
 
 
-def read_line(raw: bytes, clock: Clock) -> LogLine:
+def read_line(raw: bytes, clock: LogClock) -> LogLine:
     """Parse a line in any supported log format. Unrecognised content becomes the message."""
     text = raw[:MAX_LINE].decode("utf-8", "replace").rstrip("\r\n")
     text = _COLOUR.sub("", text).removeprefix("\ufeff")
@@ -111,7 +111,7 @@ def read_line(raw: bytes, clock: Clock) -> LogLine:
     return _read_text_line(text, service, host, clock)
 
 
-def _read_text_line(text: str, service: str, host: str, clock: Clock) -> LogLine:
+def _read_text_line(text: str, service: str, host: str, clock: LogClock) -> LogLine:
     """Parse a line that is not JSON, by trying the forms of syslog, of timestamps and of ``key=value`` pairs.
 
     ``service`` and ``host`` are from a prefix that was removed. A host in the header of a syslog line replaces that.
@@ -142,7 +142,7 @@ _INNER_KEYS: Final = ("kubernetes", "labels", "resource", "host", "attrs", "stre
 """Keys of the nested objects in which log collectors put the names of services and hosts."""
 
 
-def _read_json_line(text: str, clock: Clock) -> LogLine | None:
+def _read_json_line(text: str, clock: LogClock) -> LogLine | None:
     """Parse a line in JSON: of journald, of Docker, of a logger or of a collector. ``None`` if it has no message."""
     entry: Any = json_or_none(text)
     if not isinstance(entry, dict):
@@ -182,7 +182,7 @@ def _first_name(objects: list[dict[str, Any]], keys: tuple[str, ...]) -> str:
     return ""
 
 
-def _json_time(entry: dict[str, Any], clock: Clock) -> float | None:
+def _json_time(entry: dict[str, Any], clock: LogClock) -> float | None:
     """Return the Unix seconds of the first readable time field in a line of JSON: an ISO time or a number."""
     for key in TIME_KEYS:
         value = entry.get(key)
@@ -216,7 +216,7 @@ def _journald_text(message: object) -> str:
     return ""
 
 
-def _iso_time(timestamp: re.Match[str], clock: Clock) -> float | None:
+def _iso_time(timestamp: re.Match[str], clock: LogClock) -> float | None:
     """Return the Unix seconds of a match of ``_TIME``; ``None`` for an impossible date."""
     fraction, written_zone = timestamp.group(7, 8)
     seconds = _whole_second(timestamp.groups()[:6], written_zone or "", clock.zone)
@@ -245,7 +245,7 @@ def _whole_second(parts: tuple[str, ...], written_zone: str, zone: tzinfo | None
         return None
 
 
-def _syslog_time(header: re.Match[str], clock: Clock) -> float | None:
+def _syslog_time(header: re.Match[str], clock: LogClock) -> float | None:
     """Return the Unix seconds of a syslog time, which has no year; ``None`` for an impossible date.
 
     The year is that in which the file was last written, unless the line would then be more than a day newer than that.
@@ -266,7 +266,7 @@ def _syslog_time(header: re.Match[str], clock: Clock) -> float | None:
         return None
 
 
-def is_newest_first(data: bytes, clock: Clock) -> bool:
+def is_newest_first(data: bytes, clock: LogClock) -> bool:
     """Tell whether lines are in reverse order, as collectors export them: no sampled timestamp may increase."""
     lines = data.splitlines()
     sample = lines[:: max(1, len(lines) // _MAX_SEARCHED_LINES)]
@@ -305,7 +305,7 @@ def has_labels(data: bytes) -> bool:
     return _HEADING.match(data) is not None
 
 
-def last_time(data: bytes, clock: Clock) -> float | None:
+def last_time(data: bytes, clock: LogClock) -> float | None:
     """Return the last timestamp in the final lines; ``None`` if they have none."""
     last_lines = data[-_MAX_SEARCHED_BYTES:].splitlines()[-_MAX_SEARCHED_LINES:]
     for line in reversed(last_lines):

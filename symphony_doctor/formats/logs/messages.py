@@ -66,7 +66,7 @@ class Statement(Struct, frozen=True):
     peer: str = ""
 
 
-class Fact(Struct, frozen=True, gc=False):
+class HistoryFact(Struct, frozen=True, gc=False):
     """A ``HistoryEntry`` without its time."""
 
     kind: EntryKind
@@ -79,7 +79,7 @@ class Fact(Struct, frozen=True, gc=False):
 _LISTENING: Final = r' on (?:wss?://)?([^\s"/]{0,300}:\d{1,5})'
 
 
-class Message(Struct, frozen=True):
+class MessageRule(Struct, frozen=True):
     """A row of the table: how one message is recognised, and what it states.
 
     The row applies to lines with one of its ``fragments``. ``states`` is a kind, a function that reads the
@@ -94,7 +94,7 @@ class Message(Struct, frozen=True):
     """a line with one of the fragments belongs to no later row"""
     on_routes: bool = False
     """it applies to lines about a route connection too"""
-    history: EntryKind | Callable[[str], Fact | None] | None = None
+    history: EntryKind | Callable[[str], HistoryFact | None] | None = None
     """its entry in the timeline: a kind, or a function that reads the line"""
 
     def read(self, message: str) -> Statement | None:
@@ -109,7 +109,7 @@ class Message(Struct, frozen=True):
             return Statement(self.states, value)
         return Statement(LogKind.OTHER, self.states, value)
 
-    def read_fact(self, message: str) -> Fact | None:
+    def read_fact(self, message: str) -> HistoryFact | None:
         """Return what a line with one of the fragments adds to the timeline."""
         if callable(self.history):
             return self.history(message)
@@ -117,7 +117,7 @@ class Message(Struct, frozen=True):
         if match is None or not self.history:
             return None
         about = match[1] if match.lastindex else ""
-        return Fact(self.history, about)
+        return HistoryFact(self.history, about)
 
 
 _MAX_LEVEL_OFFSET: Final = 200
@@ -273,7 +273,7 @@ def _fatal_statement(message: str) -> Statement | None:
     return Statement(LineKind.FATAL, text, reason)
 
 
-def route_marks(data: bytes) -> Iterator[tuple[int, Statement]]:
+def route_statements(data: bytes) -> Iterator[tuple[int, Statement]]:
     """Yield each opening and closing of a route, with its byte offset.
 
     Failing routes flood the log with these lines, so their prefixes are not parsed.
@@ -420,30 +420,30 @@ _ROUTE: Final = lazy_pattern(
 _EXIT: Final = lazy_pattern(r"(?i:symphony)\S*: Main process exited, code=(\w+), status=(\d{1,3})(?:/(\w{1,20}))?")
 
 
-def _stream_leader(message: str) -> Fact | None:
+def _stream_leader(message: str) -> HistoryFact | None:
     match = _STREAM_LEADER.search(message)
     name = match[1].replace("\\u003e", ">").encode(errors="replace") if match else b""
-    return Fact(EntryKind.STREAM_LEADER, stream=zlib.crc32(name)) if name else None
+    return HistoryFact(EntryKind.STREAM_LEADER, stream=zlib.crc32(name)) if name else None
 
 
-def _meta_leader(message: str) -> Fact | None:
+def _meta_leader(message: str) -> HistoryFact | None:
     if leader := _META_LEADER.search(message):
-        return Fact(EntryKind.META_LEADER, leader[1])
+        return HistoryFact(EntryKind.META_LEADER, leader[1])
     if "new remote metadata leader" in message:
-        return Fact(EntryKind.META_LEADER, "?")
-    return Fact(EntryKind.META_LEADER) if "Self is new JetStream cluster metadata leader" in message else None
+        return HistoryFact(EntryKind.META_LEADER, "?")
+    return HistoryFact(EntryKind.META_LEADER) if "Self is new JetStream cluster metadata leader" in message else None
 
 
-def _route_fact(message: str) -> Fact | None:
+def _route_fact(message: str) -> HistoryFact | None:
     match = _ROUTE.search(message)
     if match is None:
         return None
     host, close_reason, server_name = match.groups()
     kind = EntryKind.ROUTE_CLOSED if close_reason else EntryKind.ROUTE_OPENED
-    return Fact(kind, host.strip("[]"), server_name or "")
+    return HistoryFact(kind, host.strip("[]"), server_name or "")
 
 
-def _exit_fact(message: str) -> Fact | None:
+def _exit_fact(message: str) -> HistoryFact | None:
     """Return how Symphony's process has ended, from a line of systemd; ``None`` for the exit status 0."""
     match = _EXIT.search(message)
     if match is None:
@@ -452,24 +452,28 @@ def _exit_fact(message: str) -> Fact | None:
     if status == "0":
         return None
     if code == "exited":
-        return Fact(EntryKind.EXITED, text=f"exit status {status}")
+        return HistoryFact(EntryKind.EXITED, text=f"exit status {status}")
     kind = {"TERM": EntryKind.STOPPED, "KILL": EntryKind.KILLED}.get(signal_name)
-    return Fact(kind) if kind else Fact(EntryKind.EXITED, text=f"signal {signal_name or status}")
+    return HistoryFact(kind) if kind else HistoryFact(EntryKind.EXITED, text=f"signal {signal_name or status}")
 
 
-def _fatal_fact(message: str) -> Fact | None:
+def _fatal_fact(message: str) -> HistoryFact | None:
     if (statement := _fatal_statement(message)) is None:
         return None
-    return Fact(EntryKind.OUT_OF_MEMORY) if "OOM killer" in message else Fact(EntryKind.FATAL, text=statement.about)
+    return (
+        HistoryFact(EntryKind.OUT_OF_MEMORY)
+        if "OOM killer" in message
+        else HistoryFact(EntryKind.FATAL, text=statement.about)
+    )
 
 
-def _full_disk(message: str) -> Fact | None:
+def _full_disk(message: str) -> HistoryFact | None:
     failure = _failed_store(message)
-    return Fact(EntryKind.DISK_FULL) if failure is not None and failure.about == FatalReason.DISK else None
+    return HistoryFact(EntryKind.DISK_FULL) if failure is not None and failure.about == FatalReason.DISK else None
 
 
-def _reload_fact(message: str) -> Fact:
-    return Fact(EntryKind.RELOAD_REFUSED, text=_refused_reload(message).about)
+def _reload_fact(message: str) -> HistoryFact:
+    return HistoryFact(EntryKind.RELOAD_REFUSED, text=_refused_reload(message).about)
 
 
 _STREAM: Final = r"'([^']{1,255} > [^']{1,510})'"
@@ -477,9 +481,9 @@ _STREAM_FILES: Final = r"Filestore \[(?!_meta_\]|[SC]-R\d{1,2}[FM]-)([^\]\s]{1,2
 """Excludes the logs of Raft groups, which the server keeps like streams."""
 
 MESSAGES: Final = (
-    Message(LogKind.STALLED, ("Readloop processing time",), on_routes=True),
-    Message(_slow_request, (" took too long: ",), on_routes=True),
-    Message(
+    MessageRule(LogKind.STALLED, ("Readloop processing time",), on_routes=True),
+    MessageRule(_slow_request, (" took too long: ",), on_routes=True),
+    MessageRule(
         _route_problem,
         ("luster name", "has a duplicate name", "Route Error", "handshake error", "uthentication error",
          "uthentication timeout", "Unable to lookup account", "Mismatch route pool size",
@@ -487,62 +491,65 @@ MESSAGES: Final = (
          "connection closed: Slow Consumer"),
         on_routes=True,
     ),
-    Message(ROUTE_ENDED, ("Client Closed - Remote: ",), r"Client Closed - Remote: (\S{1,255})", on_routes=True),
-    Message(_failed_client_handshake, ("TLS handshake error",), is_final=True),
-    Message(_slow_client, ("Slow Consumer Detected",)),
-    Message(_denied_subject, ("Publish Violation", "Subscription Violation")),
-    Message(_fatal_statement, ("FTL", "fatal", "panic: ", "OOM killer"), history=_fatal_fact),
-    Message(_fatal_statement, ("nats-server: ", "Can't start JetStream", "Error listening on ", "Unable to listen for ",
+    MessageRule(ROUTE_ENDED, ("Client Closed - Remote: ",), r"Client Closed - Remote: (\S{1,255})", on_routes=True),
+    MessageRule(_failed_client_handshake, ("TLS handshake error",), is_final=True),
+    MessageRule(_slow_client, ("Slow Consumer Detected",)),
+    MessageRule(_denied_subject, ("Publish Violation", "Subscription Violation")),
+    MessageRule(_fatal_statement, ("FTL", "fatal", "panic: ", "OOM killer"), history=_fatal_fact),
+    MessageRule(_fatal_statement, ("nats-server: ", "Can't start JetStream", "Error listening on ",
+                                   "Unable to listen for ",
                      "oom-kill")),
-    Message(LineKind.STARTED, ("Starting nats-server",), history=EntryKind.STARTED),
-    Message(LineKind.READY, ("Server is ready",), history=EntryKind.READY),
-    Message(LineKind.STOPPED, ("Initiating Shutdown",), history=EntryKind.STOPPED),
-    Message(LineKind.STOPPED, ("Server Exiting",)),
-    Message(LineKind.LEADERLESS, ("no metadata leader",), history=EntryKind.NO_META_LEADER),
-    Message(LineKind.META_LEADER, ("new metadata leader", "cluster metadata leader")),
-    Message(LineKind.NEW_META_GROUP, ("JetStream cluster bootstrapping",)),
-    Message(LineKind.KNOWN_META_GROUP, ("JetStream cluster recovering state",)),
-    Message(LineKind.RELOADED, ("Reloaded server configuration",), history=EntryKind.RELOADED),
-    Message(LogKind.ORIGIN, ("websocket handshake error: origin not allowed",)),
-    Message(LogKind.REQUESTS, ("queue limit reached",), r"JetStream API (?:info )?queue limit reached"),
-    Message(_cluster_ready, ("Cluster ready", "Symphony ready")),
-    Message(LineKind.STORE, ("Store Directory: ",), r'Store Directory: +\\?"([^"\\]{1,4096})\\?"'),
-    Message(LineKind.CLIENT_PORT, ("Listening for client connections on ",), _LISTENING),
-    Message(LineKind.WEBSOCKET_PORT, ("Listening for websocket clients on ",), _LISTENING),
-    Message(LineKind.ROUTE_PORT, ("Listening for route connections on ",), _LISTENING),
-    Message(LineKind.RESOLVER, ("Managing all jwt in exclusive directory ",), r' directory ([^"\\]{1,4096})'),
-    Message(LineKind.NAMED, ("Name:   ",), r"(?:^|\s)Name: {3,}(\S{1,255})"),
-    Message(LogKind.UNSUPPORTED, ("Detected unsupported stream",), f"Detected unsupported stream {_STREAM}"),
-    Message(_failed_store, ("ermission denied", "ead-only file system", "nput/output error", "operation not permitted",
+    MessageRule(LineKind.STARTED, ("Starting nats-server",), history=EntryKind.STARTED),
+    MessageRule(LineKind.READY, ("Server is ready",), history=EntryKind.READY),
+    MessageRule(LineKind.STOPPED, ("Initiating Shutdown",), history=EntryKind.STOPPED),
+    MessageRule(LineKind.STOPPED, ("Server Exiting",)),
+    MessageRule(LineKind.LEADERLESS, ("no metadata leader",), history=EntryKind.NO_META_LEADER),
+    MessageRule(LineKind.META_LEADER, ("new metadata leader", "cluster metadata leader")),
+    MessageRule(LineKind.NEW_META_GROUP, ("JetStream cluster bootstrapping",)),
+    MessageRule(LineKind.KNOWN_META_GROUP, ("JetStream cluster recovering state",)),
+    MessageRule(LineKind.RELOADED, ("Reloaded server configuration",), history=EntryKind.RELOADED),
+    MessageRule(LogKind.ORIGIN, ("websocket handshake error: origin not allowed",)),
+    MessageRule(LogKind.REQUESTS, ("queue limit reached",), r"JetStream API (?:info )?queue limit reached"),
+    MessageRule(_cluster_ready, ("Cluster ready", "Symphony ready")),
+    MessageRule(LineKind.STORE, ("Store Directory: ",), r'Store Directory: +\\?"([^"\\]{1,4096})\\?"'),
+    MessageRule(LineKind.CLIENT_PORT, ("Listening for client connections on ",), _LISTENING),
+    MessageRule(LineKind.WEBSOCKET_PORT, ("Listening for websocket clients on ",), _LISTENING),
+    MessageRule(LineKind.ROUTE_PORT, ("Listening for route connections on ",), _LISTENING),
+    MessageRule(LineKind.RESOLVER, ("Managing all jwt in exclusive directory ",), r' directory ([^"\\]{1,4096})'),
+    MessageRule(LineKind.NAMED, ("Name:   ",), r"(?:^|\s)Name: {3,}(\S{1,255})"),
+    MessageRule(LogKind.UNSUPPORTED, ("Detected unsupported stream",), f"Detected unsupported stream {_STREAM}"),
+    MessageRule(_failed_store, ("ermission denied", "ead-only file system", "nput/output error",
+                                "operation not permitted",
                             "storage directory is not ", "disk quota exceeded", " file handle")),
-    Message(_failed_store, ("no space left on device",), history=_full_disk),
-    Message(INTERNAL_CLIENT_CLOSED, ("JETSTREAM - maximum account active connections exceeded",)),
-    Message(LogKind.FILES, ("too many open files",)),
-    Message(INDEX_REBUILT, ("Recovering stream state from index errored",), _STREAM_FILES),
-    Message(_refused_reload, ("Failed to reload server configuration",), history=_reload_fact),
-    Message(LogKind.STREAM_DELETED, ("Detected orphaned stream",), f"orphaned stream {_STREAM}",
+    MessageRule(_failed_store, ("no space left on device",), history=_full_disk),
+    MessageRule(INTERNAL_CLIENT_CLOSED, ("JETSTREAM - maximum account active connections exceeded",)),
+    MessageRule(LogKind.FILES, ("too many open files",)),
+    MessageRule(INDEX_REBUILT, ("Recovering stream state from index errored",), _STREAM_FILES),
+    MessageRule(_refused_reload, ("Failed to reload server configuration",), history=_reload_fact),
+    MessageRule(LogKind.STREAM_DELETED, ("Detected orphaned stream",), f"orphaned stream {_STREAM}",
             history=EntryKind.STREAM_DELETED),
-    Message(LogKind.STREAM_DELETED, ("Detected orphaned ",), f"orphaned durable consumer {_STREAM}", is_final=True),
-    Message(_unstored_jwt, (".jwt: ", "jwt store is full"), is_final=True),
-    Message(_failed_bucket, ("ailed to create KV",)),
-    Message(_no_jetstream, ("not enabled for account", "10039")),
-    Message(_failed_dial, ("Error trying to connect to route",)),
-    Message(
+    MessageRule(LogKind.STREAM_DELETED, ("Detected orphaned ",), f"orphaned durable consumer {_STREAM}", is_final=True),
+    MessageRule(_unstored_jwt, (".jwt: ", "jwt store is full"), is_final=True),
+    MessageRule(_failed_bucket, ("ailed to create KV",)),
+    MessageRule(_no_jetstream, ("not enabled for account", "10039")),
+    MessageRule(_failed_dial, ("Error trying to connect to route",)),
+    MessageRule(
         LogKind.QUORUM,
         ("JetStream system temporarily unavailable", "has NO quorum, stalled",
          "not established contact with a meta leader", "Waiting for routing to be established"),
     ),
-    Message(_deadline, ("context deadline exceeded",)),
-    Message(None, ("new stream leader for",), history=_stream_leader),
-    Message(None, ("metadata leader",), history=_meta_leader),
-    Message(None, ("Detected another leader",), " - S-R", history=EntryKind.DEPOSED),
-    Message(None, ("has NO quorum, stalled",), "JetStream cluster stream '", history=EntryKind.STALLED),
-    Message(None, ("Route connection created", "Router connection closed"), history=_route_fact, on_routes=True),
-    Message(None, (", will be DISABLED",), "JetStream out of ", history=EntryKind.JETSTREAM_DISABLED),
-    Message(None, ("Suppressed ",), r"\d messages from \S*(?i:symphony(?!-doctor)|nats)", history=EntryKind.SUPPRESSED),
-    Message(None, ("Main process exited",), history=_exit_fact),
-    Message(None, ("Stopping ",), r"^Stopping (?i:symphony)(?!-doctor)", history=EntryKind.STOPPED),
-    Message(None, ("Killed process ",), r"ut of memory: Killed process \d+ \((?:symphony(?!-doc)|nats-server)",
+    MessageRule(_deadline, ("context deadline exceeded",)),
+    MessageRule(None, ("new stream leader for",), history=_stream_leader),
+    MessageRule(None, ("metadata leader",), history=_meta_leader),
+    MessageRule(None, ("Detected another leader",), " - S-R", history=EntryKind.DEPOSED),
+    MessageRule(None, ("has NO quorum, stalled",), "JetStream cluster stream '", history=EntryKind.STALLED),
+    MessageRule(None, ("Route connection created", "Router connection closed"), history=_route_fact, on_routes=True),
+    MessageRule(None, (", will be DISABLED",), "JetStream out of ", history=EntryKind.JETSTREAM_DISABLED),
+    MessageRule(None, ("Suppressed ",), r"\d messages from \S*(?i:symphony(?!-doctor)|nats)",
+                history=EntryKind.SUPPRESSED),
+    MessageRule(None, ("Main process exited",), history=_exit_fact),
+    MessageRule(None, ("Stopping ",), r"^Stopping (?i:symphony)(?!-doctor)", history=EntryKind.STOPPED),
+    MessageRule(None, ("Killed process ",), r"ut of memory: Killed process \d+ \((?:symphony(?!-doc)|nats-server)",
             history=EntryKind.KERNEL_KILL),
 )  # fmt: skip
 """All messages that are read. The first row that matches a line decides."""
@@ -551,7 +558,7 @@ _AS_BYTES: Final = ('"MESSAGE":[', '"MESSAGE" : [')
 """journald writes a message with control characters as numbers, among which no fragment can be found."""
 
 
-def fragments_of(messages: Iterable[Message]) -> tuple[bytes, ...]:
+def fragments_of(messages: Iterable[MessageRule]) -> tuple[bytes, ...]:
     """Return the fewest fragments that find all lines of these messages, and all other warnings and errors."""
     message_fragments = chain.from_iterable(row.fragments for row in messages if row.states)
     return fewest_fragments([*message_fragments, *_AS_BYTES, *LEVEL_FRAGMENTS])
@@ -608,9 +615,9 @@ def read_message(message: str) -> Statement | None:
 
 
 @cache
-def _rows(*, is_route: bool) -> tuple[tuple[str, Message], ...]:
+def _rows(*, is_route: bool) -> tuple[tuple[str, MessageRule], ...]:
     """Return each fragment with its row: one flat loop is several times as fast as a loop for each row."""
-    pairs: list[tuple[str, Message]] = []
+    pairs: list[tuple[str, MessageRule]] = []
     for row in MESSAGES:
         if row.states and (row.on_routes or not is_route):
             pairs += ((fragment, row) for fragment in row.fragments)

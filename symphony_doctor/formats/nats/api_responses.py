@@ -11,7 +11,7 @@ from typing import Annotated, Any, Generic, TypeAlias, TypeVar
 from msgspec import Meta, Struct
 
 from symphony_doctor.model import timing
-from symphony_doctor.safety.ledger import ConsumerCopy, Position, StreamCopy, is_durable, origin_key
+from symphony_doctor.safety.ledger import ConsumerCopy, ConsumerPosition, StreamCopy, is_durable, origin_key
 
 T = TypeVar("T")
 
@@ -68,7 +68,7 @@ class AccountUsage(Struct, frozen=True):
     error: ApiError | None = None
 
 
-class Peer(Struct, frozen=True):
+class FollowerInfo(Struct, frozen=True):
     """A follower in a Raft group. ``peer`` is its id, and ``active`` the nanoseconds since the last contact."""
 
     name: str = ""
@@ -83,7 +83,7 @@ class Peer(Struct, frozen=True):
         return self.current and not self.offline
 
 
-class Group(Struct, frozen=True):
+class RaftGroupInfo(Struct, frozen=True):
     """A Raft group. ``desired`` is set while a server from 2.15 on changes its peers, or those of its consumers.
 
     ``rescue`` is true while META.RESCUE keeps the quorum of the meta group below a majority.
@@ -91,7 +91,7 @@ class Group(Struct, frozen=True):
 
     name: str = ""
     leader: str = ""
-    replicas: tuple[Peer, ...] = ()
+    replicas: tuple[FollowerInfo, ...] = ()
     desired: dict[str, Any] | None = None
     cluster_size: int = 0
     quorum_needed: int | None = None
@@ -103,7 +103,7 @@ class Replicated(Struct, frozen=True, kw_only=True):
 
     config: Config = {}
     created: str = ""
-    cluster: Group = Group()
+    cluster: RaftGroupInfo = RaftGroupInfo()
 
     @property
     def members(self) -> int:
@@ -147,12 +147,12 @@ class ConsumerInfo(Replicated, frozen=True):
 
     def as_copy(self, sender: str) -> ConsumerCopy:
         """Convert the consumer to the ledger's type."""
-        delivered = Position(self.delivered.stream_seq, self.delivered.consumer_seq)
-        floor = Position(self.ack_floor.stream_seq, self.ack_floor.consumer_seq)
+        delivered = ConsumerPosition(self.delivered.stream_seq, self.delivered.consumer_seq)
+        floor = ConsumerPosition(self.ack_floor.stream_seq, self.ack_floor.consumer_seq)
         return ConsumerCopy(self.name, self.config, self.created, delivered, floor, *self.servers(sender))
 
 
-class State(Struct, frozen=True):
+class StreamContents(Struct, frozen=True):
     """The contents of a stream. ``consumer_count`` counts only the consumers on the server that responds."""
 
     messages: int
@@ -179,7 +179,7 @@ class State(Struct, frozen=True):
 class StreamInfo(Replicated, frozen=True):
     """STREAM.INFO, or a stream in JSZ. ``mirror`` and ``sources`` have the settings and the state of its origins."""
 
-    state: State
+    state: StreamContents
     ts: str = ""
     mirror: Config | None = None
     sources: tuple[Config, ...] = ()
@@ -238,7 +238,7 @@ class Confirmation(Struct, frozen=True):
     success: bool = False
 
 
-class Message(Struct, frozen=True):
+class StoredStreamMessage(Struct, frozen=True):
     """A stored message."""
 
     subject: str
@@ -248,7 +248,7 @@ class Message(Struct, frozen=True):
     data: bytes = b""
 
 
-class Page(Struct, Generic[T], frozen=True):
+class ListPage(Struct, Generic[T], frozen=True):
     """A page of a list of streams or consumers. ``missing`` and ``offline`` name those that did not respond."""
 
     total: int
@@ -266,8 +266,8 @@ class AccountDetail(Struct, frozen=True):
     stream_detail: tuple[StreamInfo, ...] = ()
 
 
-class Jsz(Struct, frozen=True):
+class JszReport(Struct, frozen=True):
     """The JetStream state of one server."""
 
-    meta_cluster: Group | None = None
+    meta_cluster: RaftGroupInfo | None = None
     account_details: tuple[AccountDetail, ...] = ()

@@ -8,7 +8,13 @@ import numpy as np
 from numpy.typing import NDArray
 
 from symphony_doctor.formats.nats.highway_lanes import PADDING, at_every_byte, hash_ranges
-from symphony_doctor.formats.nats.message_block import CHECKSUM, EMPTY, END_OF_HEADERS, HAS_HEADERS, TOMBSTONE
+from symphony_doctor.formats.nats.message_block import (
+    EMPTY_RECORD_BYTES,
+    END_OF_HEADERS,
+    HAS_HEADERS,
+    RECORD_CHECKSUM_BYTES,
+    TOMBSTONE,
+)
 
 _MAX_CANDIDATES = 400_000  # bounds the memory; a block of 8 MiB has at most 280,000 records
 
@@ -54,7 +60,7 @@ def _find_records(data: bytes) -> tuple[_Offsets, _Offsets] | None:
     A record begins with its length (4 bytes), its sequence (8) and its time (8), all little-endian. Following the
     lengths one by one would be slow. So this guesses all starts at once, and drops the wrong guesses.
     """
-    smallest_record_size = EMPTY
+    smallest_record_size = EMPTY_RECORD_BYTES
     if len(data) < smallest_record_size:
         return None
     # the highest byte of the time changes only every two years, so all records have that of the first one
@@ -87,7 +93,7 @@ def _are_records_intact(key: bytes, data: bytes, starts: _Offsets, ends: _Offset
     has_headers = at_every_byte(data, "<u4")[starts] >= HAS_HEADERS
     subject_sizes = at_every_byte(data, "<u2")[starts + _SUBJECT_LENGTH].astype(np.int64)
     body_starts = starts + _SUBJECT + subject_sizes + np.where(has_headers, _HEADER_LENGTH_BYTES, 0)
-    body_ends = ends - CHECKSUM
+    body_ends = ends - RECORD_CHECKSUM_BYTES
     if (body_starts > body_ends).any():
         return False
     if not _are_header_lengths_valid(data, body_starts[has_headers], body_ends[has_headers]):

@@ -15,7 +15,7 @@ from msgspec import Struct
 _DELETE_MARKER: Final = re.compile(rb"\r\n(KV-Operation: *(DEL|PURGE)\r|Nats-Marker-Reason:)")
 _DIRECTIVE: Final = re.compile(rb"Nats-(?!TTL:)")
 _OBJECT_SUBJECT: Final = re.compile(rb"(\$O\.[^.]+\.)([CM])\.")
-MARK: Final = b"Restored-By: "
+RESTORED_BY_HEADER: Final = b"Restored-By: "
 """The header that names the step of a restore which has published a message."""
 
 
@@ -115,7 +115,7 @@ class Bucket(Struct, frozen=True):
         info = self.info(data)
         if info:
             # these fields change when the same object is stored again
-            data = edited(data, mtime="", nuid="", chunks=0)
+            data = with_json_fields(data, mtime="", nuid="", chunks=0)
         is_deleted = _DELETE_MARKER.search(headers) or (info and info.deleted)
         return b"" if is_deleted else hashlib.sha256(data).digest()[:15]
 
@@ -130,7 +130,10 @@ class Bucket(Struct, frozen=True):
         lines = [line for line in stored_lines if line and not _DIRECTIVE.match(line)]
         if step:
             # the header Restored-By names the step, and replaces that of an earlier restore
-            lines = [MARK + step.encode(), *(line for line in lines if not line.startswith(MARK))]
+            lines = [
+                RESTORED_BY_HEADER + step.encode(),
+                *(line for line in lines if not line.startswith(RESTORED_BY_HEADER)),
+            ]
         # A deleted key has a marker. A client writes it as KV-Operation: DEL or PURGE. The server writes it as
         # Nats-Marker-Reason, which names no operation and was dropped above, so it becomes a DEL
         marker = _DELETE_MARKER.search(stored)
@@ -144,10 +147,10 @@ class Bucket(Struct, frozen=True):
     def deletion(self, data: bytes) -> tuple[bytes, bytes]:
         """Return the headers and the payload that delete a value."""
         if self.info(data):
-            return b"", edited(data, deleted=True, size=0, chunks=0, digest="")
+            return b"", with_json_fields(data, deleted=True, size=0, chunks=0, digest="")
         return b"NATS/1.0\r\nKV-Operation: DEL\r\n\r\n", b""
 
 
-def edited(data: bytes, **fields: object) -> bytes:
+def with_json_fields(data: bytes, **fields: object) -> bytes:
     """Return an object's JSON description with the given fields replaced."""
     return msgspec.json.encode(msgspec.json.decode(data) | fields, order="sorted")

@@ -13,7 +13,7 @@ from typing import Final
 from msgspec import Struct, field
 
 from symphony_doctor.formats.nats.config import Array, Entry, Map, Scalar, Unknown, Value
-from symphony_doctor.formats.nats.config.lexer import Source
+from symphony_doctor.formats.nats.config.lexer import ConfigLexer
 from symphony_doctor.formats.nats.config.option_kinds import TOP
 from symphony_doctor.formats.nats.config.tree import list_items
 from symphony_doctor.formats.nats.settings import canonical_key
@@ -45,7 +45,7 @@ class _Span(Struct):
     items: list[_Span] = field(default_factory=list)
 
 
-def spelled(value: str) -> str:
+def format_config_string(value: str) -> str:
     """Format a string as a value: bare if the server reads it back unchanged, else in double quotes."""
     if _BARE.fullmatch(value) and value.lower() not in _BOOLEAN_WORDS and not value.startswith(("include", "//")):
         return value
@@ -57,7 +57,7 @@ def set_value(text: str, file: str, path: Path, value: str) -> str:
     """Set a key to a text; a key that is not there is added as the first of its block."""
     span = _find(text, file, path)
     if span is None:
-        return _add_key(text, file, path, spelled(value))
+        return _add_key(text, file, path, format_config_string(value))
     if span.kind not in {"STRING", "BARE", "INTEGER", "FLOAT", "BOOLEAN", "DATE"}:
         raise EditError(_not_plain_message(path, span))
     return _replace_value(text, span, value)
@@ -65,7 +65,7 @@ def set_value(text: str, file: str, path: Path, value: str) -> str:
 
 def _replace_value(text: str, span: _Span, value: str) -> str:
     """Replace the value at a span with a string. A value that was in double quotes stays in them."""
-    written = spelled(value)
+    written = format_config_string(value)
     if text[span.start] == '"' and not written.startswith('"'):
         written = f'"{written}"'
     return text[: span.start] + written + text[span.end :]
@@ -74,7 +74,7 @@ def _replace_value(text: str, span: _Span, value: str) -> str:
 def add_item(text: str, file: str, path: Path, value: str) -> str:
     """Insert a string at the start of a list. Create the list if it is missing."""
     array = _find(text, file, path)
-    written = spelled(value)
+    written = format_config_string(value)
     if array is None:
         return _add_key(text, file, path, f"[ {written} ]")
     if array.kind != "ARRAY_START":
@@ -230,7 +230,7 @@ def _parse_spans(text: str, file: str) -> _Span:
     open_spans = [root]
     key = ""
     key_start = 0
-    for token in Source(text, file).tokens():
+    for token in ConfigLexer(text, file).tokens():
         if token.kind == "KEY":
             key = token.text
             key_start = token.start

@@ -14,7 +14,7 @@ from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.formats.secrets import find as secret_values
 from symphony_doctor.formats.secrets import harmless
 
-MAX_WORDS: Final = 8
+MAX_COMPLAINTS: Final = 8
 _MAX_CHARACTERS: Final = 120
 _MAX_LEVELS: Final = 6
 _HEALTHY_VALUES: Final = frozenset(
@@ -31,7 +31,7 @@ def complaints(body: bytes, show: Callable[[str], str]) -> tuple[str, ...]:
     # the deepest leaves describe single components, which is more useful than the overall status
     leaves = sorted(_unhealthy_leaves(json_or_none(body), (), 0), key=lambda leaf: -len(leaf.path))
     lines = []
-    for path, value in leaves[:MAX_WORDS]:
+    for path, value in leaves[:MAX_COMPLAINTS]:
         shown_path = _shorten(secret_values.mask(".".join(path), show))
         lines.append(f"{shown_path}: {_shown_value(path, value, show)}")
     return tuple(lines)

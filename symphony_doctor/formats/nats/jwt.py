@@ -16,7 +16,7 @@ from typing import Any, Final, NoReturn, TypeVar
 from msgspec import Struct
 
 from symphony_doctor.formats.nats import nkey
-from symphony_doctor.formats.nats.nkey import Kind
+from symphony_doctor.formats.nats.nkey import NkeyKind
 from symphony_doctor.formats.nats.permissions import Permissions, Subjects
 from symphony_doctor.model.identity import Share
 from symphony_doctor.model.jetstream import OWN_NAME
@@ -84,7 +84,7 @@ def read_limits(limits: dict[str, Any], *, tiers: bool = True) -> JetStreamLimit
 _INT64: Final = 2**63
 
 
-class Reason(StrEnum):
+class JwtErrorReason(StrEnum):
     """Why a text cannot be decoded."""
 
     EMPTY = "empty"
@@ -101,7 +101,7 @@ class Reason(StrEnum):
 class JwtError(ValueError):
     """A JWT that a server would reject; `reason` is for programs, `detail` for people."""
 
-    def __init__(self, reason: Reason, detail: str) -> None:
+    def __init__(self, reason: JwtErrorReason, detail: str) -> None:
         super().__init__(reason, detail)
         self.reason = reason
         self.detail = detail
@@ -115,7 +115,7 @@ def _read_typed(value: object, empty: T, key: str, fault: str) -> T:
     if value is None:
         return empty
     if not isinstance(value, type(empty)):
-        raise JwtError(Reason.BAD_CLAIMS, f"{key} is {fault}")
+        raise JwtError(JwtErrorReason.BAD_CLAIMS, f"{key} is {fault}")
     return value
 
 
@@ -133,7 +133,7 @@ def read_texts(claims: dict[str, Any], key: str) -> tuple[str, ...]:
     """Return a list of texts; () where absent."""
     values = read_items(claims, key)
     if not all(isinstance(value, str) for value in values):
-        raise JwtError(Reason.BAD_CLAIMS, f"{key} is not a list of strings")
+        raise JwtError(JwtErrorReason.BAD_CLAIMS, f"{key} is not a list of strings")
     return tuple(map(_without_surrogates, values))
 
 
@@ -148,7 +148,7 @@ def read_integer(claims: dict[str, Any], key: str) -> int:
     if value is None:
         return 0
     if type(value) is not int or not -_INT64 <= value < _INT64:
-        raise JwtError(Reason.BAD_CLAIMS, f"{key} is not a 64-bit integer")
+        raise JwtError(JwtErrorReason.BAD_CLAIMS, f"{key} is not a 64-bit integer")
     return value
 
 
@@ -229,11 +229,11 @@ _PART_COUNT: Final = 3
 
 _SIGNATURE_LENGTH: Final = 64
 _MAX_VERSION: Final = 2
-_SUBJECTS: Final = {"operator": Kind.OPERATOR, "account": Kind.ACCOUNT, "user": Kind.USER}
+_SUBJECTS: Final = {"operator": NkeyKind.OPERATOR, "account": NkeyKind.ACCOUNT, "user": NkeyKind.USER}
 _ISSUERS: Final = {
-    "operator": (Kind.OPERATOR,),
-    "account": (Kind.ACCOUNT, Kind.OPERATOR),
-    "user": (Kind.ACCOUNT,),
+    "operator": (NkeyKind.OPERATOR,),
+    "account": (NkeyKind.ACCOUNT, NkeyKind.OPERATOR),
+    "user": (NkeyKind.ACCOUNT,),
 }
 _USER_LIMITS: Final = (
     "src", "times", "times_location", "subs", "data", "payload", "resp",
@@ -261,11 +261,11 @@ def decode(text: str | bytes, kind: str | None = None) -> Jwt:
     token = _bare_token(text)
     header_part, claims_part, signature_part = _split_token(token)
     _check_header(header_part)
-    claims = _decode_object(claims_part, Reason.BAD_CLAIMS, "claims")
+    claims = _decode_object(claims_part, JwtErrorReason.BAD_CLAIMS, "claims")
     nats = read_mapping(claims.get("nats"), "nats")
     actual_kind, version = _kind_and_version(claims, nats)
     if kind is not None and actual_kind != kind:
-        raise JwtError(Reason.WRONG_TYPE, f"expected a JWT of kind {kind}, found {actual_kind}")
+        raise JwtError(JwtErrorReason.WRONG_TYPE, f"expected a JWT of kind {kind}, found {actual_kind}")
     # Version 1 signed the claims alone.
     signed_text = f"{header_part}.{claims_part}" if version > 1 else claims_part
     subject, issuer = _subject_and_issuer(claims, actual_kind)
@@ -292,8 +292,8 @@ def _split_token(token: str) -> list[str]:
     if len(parts) == _PART_COUNT:
         return parts
     if len(parts) < _PART_COUNT and token.startswith("eyJ") and _ALPHABET.fullmatch("".join(parts)):
-        raise JwtError(Reason.TRUNCATED, f"it ends in part {len(parts)} of 3")
-    raise JwtError(Reason.NOT_A_JWT, f"expected 3 parts separated by dots, found {len(parts)}")
+        raise JwtError(JwtErrorReason.TRUNCATED, f"it ends in part {len(parts)} of 3")
+    raise JwtError(JwtErrorReason.NOT_A_JWT, f"expected 3 parts separated by dots, found {len(parts)}")
 
 
 def peek_kind(text: str) -> str | None:
@@ -304,7 +304,7 @@ def peek_kind(text: str) -> str | None:
         return None
     try:
         _check_header(parts[0])
-        claims = _decode_object(parts[1], Reason.BAD_CLAIMS, "claims")
+        claims = _decode_object(parts[1], JwtErrorReason.BAD_CLAIMS, "claims")
         kind, _ = _kind_and_version(claims, read_mapping(claims.get("nats"), "nats"))
     except JwtError:
         return None
@@ -314,15 +314,15 @@ def peek_kind(text: str) -> str | None:
 def _bare_token(text: str | bytes) -> str:
     """Return a token as text without its final line break. Raises JwtError if it is too large, not ASCII, or empty."""
     if len(text) > MAX_SIZE:
-        raise JwtError(Reason.TOO_LARGE, f"larger than {MAX_SIZE} bytes, the maximum of the server")
+        raise JwtError(JwtErrorReason.TOO_LARGE, f"larger than {MAX_SIZE} bytes, the maximum of the server")
     if isinstance(text, bytes):
         try:
             text = text.decode("ascii")
         except UnicodeDecodeError:
-            raise JwtError(Reason.NOT_A_JWT, "contains bytes that are not ASCII") from None
+            raise JwtError(JwtErrorReason.NOT_A_JWT, "contains bytes that are not ASCII") from None
     if not text.strip("\0 \t\r\n"):
         # A crash of the machine can leave a file of the right length, full of zero bytes.
-        raise JwtError(Reason.EMPTY, "only zero bytes" if "\0" in text else "empty")
+        raise JwtError(JwtErrorReason.EMPTY, "only zero bytes" if "\0" in text else "empty")
     # Go's base64 skips line ends, so a file that ends with one is still a JWT to the server.
     return text.rstrip("\r\n")
 
@@ -336,7 +336,7 @@ def _base64(chunk: str) -> bytes:
 _STANDARD_ALPHABET: Final = bytes.maketrans(b"-_+/=", b"+/???")
 
 
-def _decode_object(chunk: str, reason: Reason, what: str) -> dict[str, Any]:
+def _decode_object(chunk: str, reason: JwtErrorReason, what: str) -> dict[str, Any]:
     try:
         value = _JSON.decode(_base64(chunk).decode())
     except (ValueError, RecursionError):
@@ -358,27 +358,27 @@ def _check_header(chunk: str) -> None:
     if chunk == _USUAL_HEADER:
         return
     if not chunk.startswith("eyJ") and not _ALPHABET.fullmatch(chunk):
-        raise JwtError(Reason.NOT_A_JWT, "the first part is not base64")
-    header = _decode_object(chunk, Reason.BAD_HEADER, "headers")
+        raise JwtError(JwtErrorReason.NOT_A_JWT, "the first part is not base64")
+    header = _decode_object(chunk, JwtErrorReason.BAD_HEADER, "headers")
     if str(header.get("typ")).upper() != "JWT":
-        raise JwtError(Reason.BAD_HEADER, "typ is not JWT")
+        raise JwtError(JwtErrorReason.BAD_HEADER, "typ is not JWT")
     if str(header.get("alg")).lower() not in {"ed25519", "ed25519-nkey"}:
-        raise JwtError(Reason.BAD_HEADER, "alg is not ed25519-nkey: not a JWT of NATS")
+        raise JwtError(JwtErrorReason.BAD_HEADER, "alg is not ed25519-nkey: not a JWT of NATS")
 
 
 def _decode_signature(chunk: str) -> bytes:
     """Return the 64 bytes of the signature in the third part of a token. Raises JwtError."""
     if not _ALPHABET.fullmatch(chunk):
-        raise JwtError(Reason.BAD_SIGNATURE, "the third part is not base64")
+        raise JwtError(JwtErrorReason.BAD_SIGNATURE, "the third part is not base64")
     try:
         signature = _base64(chunk)
     except ValueError:
         # An impossible length of base64 means that the token was truncated.
-        raise JwtError(Reason.TRUNCATED, "it ends in the signature") from None
+        raise JwtError(JwtErrorReason.TRUNCATED, "it ends in the signature") from None
     if len(signature) > _SIGNATURE_LENGTH:
-        raise JwtError(Reason.BAD_SIGNATURE, "the third part is too long for an Ed25519 signature")
+        raise JwtError(JwtErrorReason.BAD_SIGNATURE, "the third part is too long for an Ed25519 signature")
     if len(signature) < _SIGNATURE_LENGTH:
-        raise JwtError(Reason.TRUNCATED, "it ends in the signature")
+        raise JwtError(JwtErrorReason.TRUNCATED, "it ends in the signature")
     return signature
 
 
@@ -390,12 +390,14 @@ def _kind_and_version(claims: dict[str, Any], nats: dict[str, Any]) -> tuple[str
     kind = read_text(nats, "type")
     version = read_integer(nats, "version")
     if version > _MAX_VERSION:
-        raise JwtError(Reason.NEWER_VERSION, f"version {version}, but servers support only up to {_MAX_VERSION}")
+        raise JwtError(
+            JwtErrorReason.NEWER_VERSION, f"version {version}, but servers support only up to {_MAX_VERSION}"
+        )
     if not kind:
-        raise JwtError(Reason.WRONG_TYPE, "the claims contain no NATS type")
+        raise JwtError(JwtErrorReason.WRONG_TYPE, "the claims contain no NATS type")
     # the JWT of an operator, an account or a user must have a version
     if kind in _SUBJECTS and version < 1:
-        raise JwtError(Reason.BAD_CLAIMS, "nats.version is missing")
+        raise JwtError(JwtErrorReason.BAD_CLAIMS, "nats.version is missing")
     return kind, version
 
 
@@ -404,9 +406,9 @@ def _subject_and_issuer(claims: dict[str, Any], kind: str) -> tuple[str, str]:
     subject = read_text(claims, "sub")
     issuer = read_text(claims, "iss")
     if kind in _SUBJECTS and not nkey.is_public(subject, _SUBJECTS[kind]):
-        raise JwtError(Reason.BAD_CLAIMS, f"sub is not a public key of kind {kind}")
+        raise JwtError(JwtErrorReason.BAD_CLAIMS, f"sub is not a public key of kind {kind}")
     if kind in _ISSUERS and not any(nkey.is_public(issuer, allowed) for allowed in _ISSUERS[kind]):
-        raise JwtError(Reason.BAD_CLAIMS, f"iss is not a public key that can sign a JWT of kind {kind}")
+        raise JwtError(JwtErrorReason.BAD_CLAIMS, f"iss is not a public key that can sign a JWT of kind {kind}")
     return subject, issuer
 
 
@@ -537,7 +539,7 @@ def _read_share(entry: dict[str, Any], own_key: str) -> Share:
 def _read_activation(token: str) -> tuple[str, int, int] | None:
     """Return the issuer, the time of issue and the expiry of an import's activation token; `None` if unreadable."""
     with suppress(JwtError, IndexError):
-        claims = _decode_object(token.split(".")[1], Reason.BAD_CLAIMS, "claims")
+        claims = _decode_object(token.split(".")[1], JwtErrorReason.BAD_CLAIMS, "claims")
         return read_text(claims, "iss"), read_integer(claims, "iat"), read_integer(claims, "exp")
     return None
 

@@ -17,16 +17,16 @@ from typing import Final, TypeAlias
 
 from symphony_doctor.formats.nats import highway_hash, s2
 from symphony_doctor.formats.patterns import lazy_pattern
-from symphony_doctor.model.stored_copy import LARGEST_BLOCK, BlockDamage, DamageKind
+from symphony_doctor.model.stored_copy import MAX_BLOCK_BYTES, BlockDamage, DamageKind
 
 Checksums: TypeAlias = Callable[[bytes, Sequence[bytes]], list[bytes]]
 """Returns the HighwayHash of each message under one key."""
 
 Scan: TypeAlias = Callable[[bytes, bytes], tuple[bytes, bytes, bytes] | None]
 
-CHECKSUM: Final = 8
+RECORD_CHECKSUM_BYTES: Final = 8
 RECORD_HEAD: Final = struct.Struct("<IQqH")
-EMPTY: Final = RECORD_HEAD.size + CHECKSUM
+EMPTY_RECORD_BYTES: Final = RECORD_HEAD.size + RECORD_CHECKSUM_BYTES
 _LENGTH: Final = struct.Struct("<I")
 HAS_HEADERS: Final = 1 << 31
 TOMBSTONE: Final = 1 << 62
@@ -112,7 +112,7 @@ class MessageBlock:
     def record(self, position: int) -> bytes:
         """Return a message without its checksum, which depends on the block: it is the same on every replica."""
         start = self.offsets[position]
-        return self.data[start : start + self.length(position) - CHECKSUM]
+        return self.data[start : start + self.length(position) - RECORD_CHECKSUM_BYTES]
 
     def length(self, position: int) -> int:
         """Return the bytes of a message's record."""
@@ -172,10 +172,12 @@ class MessageBlock:
         offsets = []
         sequences = []
         for _ in range(max_records):
-            if offset + EMPTY > block_size:
+            if offset + EMPTY_RECORD_BYTES > block_size:
                 break
             length, sequence, _time, subject_size = unpack_head(data, offset)
-            min_length = EMPTY + subject_size  # EMPTY is the size of a record with only its head and checksum
+            min_length = (
+                EMPTY_RECORD_BYTES + subject_size
+            )  # EMPTY is the size of a record with only its head and checksum
             if length >= HAS_HEADERS:  # the highest bit of the length is a flag
                 length -= HAS_HEADERS
                 min_length += _LENGTH.size  # such a record also stores the length of its headers
@@ -200,7 +202,7 @@ class MessageBlock:
         stored_checksums = []
         for start, next_start in zip(offsets, (*offsets[1:], end), strict=True):
             subject_start = start + RECORD_HEAD.size
-            checksum_start = next_start - CHECKSUM
+            checksum_start = next_start - RECORD_CHECKSUM_BYTES
             stored_checksums.append(data[checksum_start:next_start])
             # the head of a record is: length (4), sequence (8), time (8), subject size (2)
             sequence_and_time = data[start + 4 : start + 20]
@@ -237,7 +239,7 @@ class MessageBlock:
         block_size = len(self.data)
         next_start = self._find_record_after(start)
         length = int.from_bytes(self.data[start : start + _LENGTH.size], "little") % HAS_HEADERS
-        is_cut_off = next_start == block_size and start + max(length, EMPTY) > block_size
+        is_cut_off = next_start == block_size and start + max(length, EMPTY_RECORD_BYTES) > block_size
         kind = DamageKind.CUT_OFF if is_cut_off else DamageKind.RECORD
         self.damage.append(BlockDamage(self.number, start, kind))
         return next_start
@@ -289,9 +291,9 @@ def _decompress(content: bytes) -> bytes:
     if stream_start < 0:
         raise s2.S2Error("the stream identifier is missing")
     offset = stream_start + len(_S2_STREAM)
-    stream_end = len(content) - CHECKSUM
+    stream_end = len(content) - RECORD_CHECKSUM_BYTES
     parts = []
-    remaining_bytes = LARGEST_BLOCK  # bounds what damaged data can expand to
+    remaining_bytes = MAX_BLOCK_BYTES  # bounds what damaged data can expand to
     while offset < stream_end:
         # a chunk is: type (1 byte), size of the rest (3), checksum (4), body
         chunk_type = content[offset]

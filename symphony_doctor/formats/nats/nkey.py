@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from nacl.signing import VerifyKey
 
 
-class Kind(StrEnum):
+class NkeyKind(StrEnum):
     """What a key identifies."""
 
     OPERATOR = "operator"
@@ -44,7 +44,7 @@ class NkeyError(ValueError):
 class Nkey(Struct, frozen=True):
     """A decoded key: `raw` is 32 bytes, the public key or the seed of the pair."""
 
-    kind: Kind
+    kind: NkeyKind
     is_seed: bool
     raw: bytes
 
@@ -58,17 +58,17 @@ class SeedSpan(Struct, frozen=True):
 
     start: int
     end: int
-    kind: Kind | None
+    kind: NkeyKind | None
 
 
 # nats-io/nkeys, strkey.go: the upper five bits of the prefix byte are the base32 letter.
 _PREFIXES: Final = {
-    Kind.OPERATOR: 14 << 3,
-    Kind.ACCOUNT: 0,
-    Kind.USER: 20 << 3,
-    Kind.SERVER: 13 << 3,
-    Kind.CLUSTER: 2 << 3,
-    Kind.CURVE: 23 << 3,
+    NkeyKind.OPERATOR: 14 << 3,
+    NkeyKind.ACCOUNT: 0,
+    NkeyKind.USER: 20 << 3,
+    NkeyKind.SERVER: 13 << 3,
+    NkeyKind.CLUSTER: 2 << 3,
+    NkeyKind.CURVE: 23 << 3,
 }
 _KINDS: Final = {prefix: kind for kind, prefix in _PREFIXES.items()}
 _ALPHABET: Final = "ABCDEFGHIJKLMNOPQRSTUVWXYZ234567"
@@ -115,7 +115,7 @@ def _decode_public(text: str) -> Nkey:
     return Nkey(kind, is_seed=False, raw=body[1:])
 
 
-def is_public(text: str, kind: Kind | None = None) -> bool:
+def is_public(text: str, kind: NkeyKind | None = None) -> bool:
     """Tell whether a text is a public key, of this kind if one is given."""
     try:
         return len(text) == _PUBLIC_LENGTH and kind in (decode(text).kind, None)
@@ -123,7 +123,7 @@ def is_public(text: str, kind: Kind | None = None) -> bool:
         return False
 
 
-def seeds_of(text: str, kind: Kind) -> list[str]:
+def seeds_of(text: str, kind: NkeyKind) -> list[str]:
     """Return all seeds of a kind in the text, in order. Skip those in lower case, which are unusable."""
     seeds = [text[span.start : span.end] for span in find_seeds(text) if span.kind is kind]
     return [seed for seed in seeds if seed.isupper()]
@@ -155,10 +155,10 @@ def find_seeds(text: str) -> tuple[SeedSpan, ...]:
 def public_of_seed(seed: str) -> str:
     """Return the public key that belongs to a seed."""
     key = _decode_seed(seed)
-    if key.kind is Kind.CURVE:
+    if key.kind is NkeyKind.CURVE:
         from nacl.public import PrivateKey  # noqa: PLC0415 - only where needed: see the module's docstring
 
-        return encode_public(Kind.CURVE, bytes(PrivateKey(key.raw).public_key))
+        return encode_public(NkeyKind.CURVE, bytes(PrivateKey(key.raw).public_key))
     from nacl.signing import SigningKey  # noqa: PLC0415
 
     return encode_public(key.kind, bytes(SigningKey(key.raw).verify_key))
@@ -169,7 +169,7 @@ def sign(seed: str, message: bytes) -> bytes:
     from nacl.signing import SigningKey  # noqa: PLC0415
 
     key = _decode_seed(seed)
-    if key.kind is Kind.CURVE:
+    if key.kind is NkeyKind.CURVE:
         raise NkeyError("a curve key cannot sign")
     return bytes(SigningKey(key.raw).sign(message).signature)
 
@@ -191,19 +191,19 @@ def _verify_key(public: str) -> VerifyKey:
     from nacl.signing import VerifyKey  # noqa: PLC0415 - only where needed: see the module's docstring
 
     key = decode(public)
-    if key.is_seed or key.kind is Kind.CURVE:
+    if key.is_seed or key.kind is NkeyKind.CURVE:
         raise NkeyError("not a key that verifies signatures")
     return VerifyKey(key.raw)
 
 
-def create_seed(kind: Kind) -> str:
+def create_seed(kind: NkeyKind) -> str:
     """Make a new random seed."""
     import secrets  # noqa: PLC0415
 
     return encode_seed(kind, secrets.token_bytes(_RAW_LENGTH))
 
 
-def encode_seed(kind: Kind, raw: bytes) -> str:
+def encode_seed(kind: NkeyKind, raw: bytes) -> str:
     """Write 32 bytes as a seed of this kind."""
     if len(raw) != _RAW_LENGTH:
         raise NkeyError("a seed has 32 bytes")
@@ -211,7 +211,7 @@ def encode_seed(kind: Kind, raw: bytes) -> str:
     return _encode(bytes((_SEED_PREFIX | prefix >> 5, (prefix & 31) << 3)) + raw)
 
 
-def encode_public(kind: Kind, raw: bytes) -> str:
+def encode_public(kind: NkeyKind, raw: bytes) -> str:
     """Write 32 bytes as a public key of this kind."""
     return _encode(bytes((_PREFIXES[kind],)) + raw)
 
@@ -221,7 +221,7 @@ def _encode(body: bytes) -> str:
     return base64.b32encode(body + checksum).decode().rstrip("=")
 
 
-def _seed_kind(body: bytes) -> Kind | None:
+def _seed_kind(body: bytes) -> NkeyKind | None:
     return _KINDS.get((body[0] & 7) << 5 | body[1] >> 3)
 
 

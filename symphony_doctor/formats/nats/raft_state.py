@@ -154,7 +154,7 @@ def snapshot_position(name: str) -> tuple[int, int] | None:
     return (int(match[1]), int(match[2])) if match else None
 
 
-class Record(NamedTuple):
+class RaftRecord(NamedTuple):
     """One message of a block: ``at`` in Unix seconds, ``content`` empty where it was erased."""
 
     sequence: int
@@ -169,7 +169,7 @@ def newest_snapshot(names: Iterable[str]) -> tuple[int, str]:
     return index, name
 
 
-def records(block: bytes) -> Iterator[Record]:
+def records(block: bytes) -> Iterator[RaftRecord]:
     """Yield each message in a block of a Raft log, without verifying checksums. Tombstones are skipped.
 
     Stops where the rest is not a record: a running server appends to the last block. An encrypted or compressed block
@@ -190,9 +190,9 @@ def records(block: bytes) -> Iterator[Record]:
         if content_end < content_start or offset + length > block_size:
             return
         if sequence & _ERASED:
-            yield Record(sequence & ~_ERASED, nanoseconds / 1e9, b"")
+            yield RaftRecord(sequence & ~_ERASED, nanoseconds / 1e9, b"")
         elif not sequence & _TOMBSTONE:
-            yield Record(sequence, nanoseconds / 1e9, block[content_start:content_end])
+            yield RaftRecord(sequence, nanoseconds / 1e9, block[content_start:content_end])
         offset += length
 
 
@@ -204,7 +204,7 @@ def is_readable(block: bytes) -> bool:
     return bool(_RECORD_HEAD.size + subject + _CHECKSUM_BYTES <= (length & ~_HAS_HEADERS) <= len(block))
 
 
-def last_record(block: bytes) -> Record | None:
+def last_record(block: bytes) -> RaftRecord | None:
     """Return the last message in a block; ``None`` where it holds none that can be read."""
     last = None
     for last in records(block):  # noqa: B007 - the last one is wanted
@@ -244,7 +244,7 @@ def assignments(
     return tuple(streams.values())
 
 
-def _records_after(blocks: Iterable[bytes], index: int) -> Iterator[Record]:
+def _records_after(blocks: Iterable[bytes], index: int) -> Iterator[RaftRecord]:
     """Yield the records of the meta group's log after an index. Raises ``RaftStateError`` at an unreadable block."""
     for block in blocks:
         if block and not is_readable(block):

@@ -19,7 +19,7 @@ class HasIncludeError(ValueError):
     """The text includes another file, so it is not the whole configuration."""
 
 
-def parsed(text: str, file: str) -> Map:
+def parse_without_includes(text: str, file: str) -> Map:
     """Parse a text whose variables can be unknown. Raises ``FormatError`` or ``HasIncludeError``."""
 
     def refuse(_: str) -> bytes:
@@ -31,7 +31,7 @@ def parsed(text: str, file: str) -> Map:
 def is_parsable(text: str) -> bool:
     """Tell whether a text has valid syntax. Raises ``HasIncludeError``."""
     try:
-        parsed(text, "nats.config")
+        parse_without_includes(text, "nats.config")
     except FormatError:
         return False
     return True
@@ -64,7 +64,7 @@ def _swallows_entries(text: str) -> bool:
 def _is_complete(before: str, entry: str) -> bool:
     """Tell whether an entry is valid, and ends so that the next line begins a new entry."""
     try:
-        last = parsed(f"{before}{entry}\nend_of_entry: 1\n", "nats.config").entries[-1:]
+        last = parse_without_includes(f"{before}{entry}\nend_of_entry: 1\n", "nats.config").entries[-1:]
     except FormatError:
         return False
     return [last_entry.key for last_entry in last] == ["end_of_entry"]

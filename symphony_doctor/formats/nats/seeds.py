@@ -32,7 +32,7 @@ class MadeUser(Struct, frozen=True):
         return "MadeUser()"
 
 
-def seeds_in(content: bytes, kind: nkey.Kind) -> dict[str, str]:
+def seeds_in(content: bytes, kind: nkey.NkeyKind) -> dict[str, str]:
     """Return the seeds of one kind in a symphony.config, by their public keys."""
     try:
         text, _ = json_places.text_of(content, "")
@@ -49,7 +49,7 @@ def seeds_in(content: bytes, kind: nkey.Kind) -> dict[str, str]:
 def derived_seed(operator_seed: str, account: str, salt: str) -> str:
     """Return the seed of the signing key that the doctor adds to an account."""
     raw = hmac.digest(operator_seed.encode(), f"symphony-doctor signing key {account} {salt}".encode(), "sha256")
-    return nkey.encode_seed(nkey.Kind.ACCOUNT, raw)
+    return nkey.encode_seed(nkey.NkeyKind.ACCOUNT, raw)
 
 
 def signer_in(content: bytes, account: Token, keys: frozenset[str]) -> str | None:
@@ -66,9 +66,9 @@ def signer_in(content: bytes, account: Token, keys: frozenset[str]) -> str | Non
 
 def _candidates(content: bytes, account: Token) -> Iterator[tuple[str, str]]:
     """Yield public key and seed of each account key in a symphony.config, and of those derived for the account."""
-    yield from seeds_in(content, nkey.Kind.ACCOUNT).items()
+    yield from seeds_in(content, nkey.NkeyKind.ACCOUNT).items()
     if account.key_salt:
-        for operator in seeds_in(content, nkey.Kind.OPERATOR).values():
+        for operator in seeds_in(content, nkey.NkeyKind.OPERATOR).values():
             seed = derived_seed(operator, account.subject, account.key_salt)
             yield nkey.public_of_seed(seed), seed
 
@@ -86,7 +86,7 @@ def make_user(
     ``signer`` is the seed of the account or of one of its signing keys. The user expires ``lifetime`` seconds after
     ``now``, or never if that is ``None``.
     """
-    seed = nkey.create_seed(nkey.Kind.USER)
+    seed = nkey.create_seed(nkey.NkeyKind.USER)
     is_signing_key = nkey.public_of_seed(signer) != account
     expires_at = None if lifetime is None else int(now + lifetime)
     claims = jwt_make.user_claims(

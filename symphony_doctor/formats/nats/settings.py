@@ -17,7 +17,7 @@ from symphony_doctor.formats.nats.config import Array, Map, Scalar, Unknown, Val
 from symphony_doctor.formats.nats.config.known_values import LOGIN, OPTIONS
 from symphony_doctor.formats.nats.config.option_kinds import duration, scalar
 from symphony_doctor.formats.nats.config.tree import list_items, one_or_many
-from symphony_doctor.formats.secrets.harmless import Block, Rule, Shape, is_key_name
+from symphony_doctor.formats.secrets.harmless import Rule, SettingGroup, Shape, is_key_name
 from symphony_doctor.model.certificate import CertificateFile, Port
 from symphony_doctor.model.configuration import (
     ClusterBlock,
@@ -353,13 +353,13 @@ def _flatten(value: Value, path: tuple[str, ...], rule: Rule, show: Show) -> Ite
     Of a repeated key, the last value counts. ``rule`` is the allowlist for the value, and ``show`` masks the keys and
     values that it does not allow.
 
-    The allowlist mirrors the structure of the file: a ``Block`` has a rule for each key in it, and ``None`` allows
-    nothing. ``show`` returns the text to show, and whether it is masked.
+    The allowlist mirrors the structure of the file: a ``SettingGroup`` has a rule for each key in it, and ``None``
+    allows nothing. ``show`` returns the text to show, and whether it is masked.
     """
     if isinstance(value, Map):
         last_entries = {canonical_key(entry.key): entry for entry in value.entries}
         for key, entry in sorted(last_entries.items()):
-            inner_rule = rule.inside(entry.key) if isinstance(rule, Block) else None
+            inner_rule = rule.inside(entry.key) if isinstance(rule, SettingGroup) else None
             shown_key = key if _is_option_name(entry.key, rule) else _show_user_key(key, inner_rule, show)
             yield from _flatten(entry.value, (*path, shown_key), inner_rule, show)
     elif isinstance(value, Array):
@@ -380,7 +380,7 @@ def _show_user_key(key: str, rule_of_value: Rule, show: Show) -> str:
 
 def _is_option_name(key: str, rule: Rule) -> bool:
     """Tell whether a key is an option name. In an unknown block, it could be a user name or a password."""
-    if not isinstance(rule, Block):
+    if not isinstance(rule, SettingGroup):
         return key.lower() in LOGIN
     return key.lower() in rule.known or (rule.each is None and is_key_name(key))
 

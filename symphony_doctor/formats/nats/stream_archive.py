@@ -19,7 +19,7 @@ from msgspec import Struct
 
 from symphony_doctor.formats.nats import block_index
 from symphony_doctor.formats.nats.config.option_kinds import duration
-from symphony_doctor.formats.nats.message_block import CHECKSUM, EMPTY, MessageBlock
+from symphony_doctor.formats.nats.message_block import EMPTY_RECORD_BYTES, RECORD_CHECKSUM_BYTES, MessageBlock
 from symphony_doctor.formats.nats.s2 import S2Error, checksum, decode_stream, uvarint, varint
 
 META: Final = "backup.json"
@@ -116,7 +116,7 @@ class ArchiveEntry(Struct, frozen=True):
         size = len(self.name) + len(self.headers) + len(self.data)
         if storage == "memory":
             return size + 16
-        return size + EMPTY + (4 if self.headers else 0)
+        return size + EMPTY_RECORD_BYTES + (4 if self.headers else 0)
 
     def encode(self) -> bytes:
         """Return the entry as it is in an archive."""
@@ -451,7 +451,11 @@ class Archive:
         """
         index = self.index
         last_block = self.blocks.get(index.last_block) if index else None
-        if index and last_block and self._read(last_block.end - CHECKSUM, CHECKSUM) == index.last_checksum:
+        if (
+            index
+            and last_block
+            and self._read(last_block.end - RECORD_CHECKSUM_BYTES, RECORD_CHECKSUM_BYTES) == index.last_checksum
+        ):
             return index.is_deleted
         return self._deletion_test_from_blocks(index)
 

@@ -14,10 +14,10 @@ from typing import Any, Final, NoReturn, TypeAlias
 import msgspec
 
 from symphony_doctor.formats import json_places
-from symphony_doctor.formats.position import NOT_JSON, FormatError, Position
+from symphony_doctor.formats.position import NOT_JSON, FilePosition, FormatError
 from symphony_doctor.formats.secrets import harmless
 from symphony_doctor.model.jetstream import OWN_NAME, StreamConfig, own_name
-from symphony_doctor.model.scaling_mark import MARK, mark_of
+from symphony_doctor.model.scaling_mark import SCALING_KEY, scaling_note_of
 
 Fingerprint: TypeAlias = Callable[[str], str]
 
@@ -46,7 +46,7 @@ def parse(raw: bytes, file: str, fingerprint: Fingerprint) -> StreamConfig:
         value = None
     if not isinstance(value, dict):
         if _is_encrypted(raw):
-            raise EncryptedMetaError(Position(file, 1, 1), "a stream's configuration", "an encrypted one")
+            raise EncryptedMetaError(FilePosition(file, 1, 1), "a stream's configuration", "an encrypted one")
         # msgspec does not say where the fault is. The next two calls are made only to raise an error with its position
         text, _ = json_places.text_of(raw, file)
         json_places.leaves(text, file)
@@ -54,7 +54,7 @@ def parse(raw: bytes, file: str, fingerprint: Fingerprint) -> StreamConfig:
     try:
         return _stream_config(value, fingerprint, text=raw, file=file)
     except RecursionError:
-        raise FormatError(Position(file, 1, 1), "a stream's configuration", "too many levels") from None
+        raise FormatError(FilePosition(file, 1, 1), "a stream's configuration", "too many levels") from None
 
 
 def canonical(config: dict[str, Any], fingerprint: Fingerprint) -> tuple[tuple[str, str], ...]:
@@ -126,7 +126,9 @@ _SERVER_PREFIX: Final = "_nats."
 
 
 def _is_from_server_or_doctor(key: str, value: object) -> bool:
-    return key.startswith(_SERVER_PREFIX) or (key == MARK and mark_of({"metadata": {key: value}}) is not None)
+    return key.startswith(_SERVER_PREFIX) or (
+        key == SCALING_KEY and scaling_note_of({"metadata": {key: value}}) is not None
+    )
 
 
 def _is_encrypted(raw: bytes) -> bool:
@@ -219,7 +221,7 @@ def _json_text(value: object) -> str:
 
 
 def _fail(file: str, expected: str, found: str) -> NoReturn:
-    raise FormatError(Position(file, 1, 1), expected, found)
+    raise FormatError(FilePosition(file, 1, 1), expected, found)
 
 
 def _fail_at(raw: bytes, file: str, key: str, expected: str) -> NoReturn:

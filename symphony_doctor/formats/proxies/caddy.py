@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.formats.host_port import host_port
 from symphony_doctor.formats.proxies import caddy_listeners, caddy_settings
-from symphony_doctor.formats.proxies.caddy_tree import Line, parse_tree, with_snippets
+from symphony_doctor.formats.proxies.caddy_tree import CaddyLine, parse_tree, with_snippets
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
 from symphony_doctor.model.load_balancer import Balancing, Forwarding, Layer, Pool, PoolServer, ProxyListener
 
@@ -30,11 +30,11 @@ class _Scope(Struct, frozen=True):
     """The context of a block: its site, and the listeners and the path that lead to it."""
 
     title: str
-    site: Line
+    site: CaddyLine
     listeners: tuple[ProxyListener, ...]
     path: str | None = "/"
     layer: Layer = Layer.HTTP
-    blocks: tuple[Line, ...] = ()
+    blocks: tuple[CaddyLine, ...] = ()
 
 
 def is_caddyfile(data: bytes) -> bool:
@@ -50,9 +50,9 @@ def parse(data: bytes, path: str, redact: Callable[[str], str]) -> Balancing:
     # the top-level lines with their nested blocks; each import of a snippet is replaced by its content
     tree = with_snippets(parse_tree(data, path), path)
     # the block of global options is the one without an address
-    global_options = next((line for line in tree if not line.words), Line((), 1))
+    global_options = next((line for line in tree if not line.words), CaddyLine((), 1))
 
-    def listeners_of(site: Line) -> tuple[ProxyListener, ...]:
+    def listeners_of(site: CaddyLine) -> tuple[ProxyListener, ...]:
         return tuple(caddy_listeners.of_site(site, global_options, path, redact))
 
     # a file with a single site may omit its braces, so that the site's directives are top-level lines
@@ -70,21 +70,21 @@ def parse(data: bytes, path: str, redact: Callable[[str], str]) -> Balancing:
     return Balancing(PROGRAM, tuple(pools))
 
 
-def _site_without_braces(tree: tuple[Line, ...]) -> Line | None:
+def _site_without_braces(tree: tuple[CaddyLine, ...]) -> CaddyLine | None:
     """Return the site of a file that omits its braces, as the only site of a file may; else ``None``."""
     lines = list(filter(_is_of_site, tree))
     if not lines or lines[0].block is not None:
         return None
     address, *directives = lines
-    return Line(address.words, address.number, tuple(directives))
+    return CaddyLine(address.words, address.number, tuple(directives))
 
 
-def _is_of_site(line: Line) -> bool:
+def _is_of_site(line: CaddyLine) -> bool:
     """Tell whether a top-level line belongs to a site, and not to the global options, an import or a snippet."""
     return bool(line.words) and line.name != "import" and not line.name.startswith("(")
 
 
-def _pools(line: Line, scope: _Scope, file: str, redact: Callable[[str], str]) -> Iterator[Pool]:
+def _pools(line: CaddyLine, scope: _Scope, file: str, redact: Callable[[str], str]) -> Iterator[Pool]:
     """Yield a pool for each proxy in a line or in its nested blocks. ``scope`` is the context around the line.
 
     The scope passes down the site, the enclosing blocks, the URL path that leads here, and the listeners. An HTTP proxy
@@ -103,7 +103,7 @@ def _pools(line: Line, scope: _Scope, file: str, redact: Callable[[str], str]) -
         yield from _pools(child, scope, file, redact)
 
 
-def _scope_inside(line: Line, outer: _Scope, redact: Callable[[str], str]) -> _Scope:
+def _scope_inside(line: CaddyLine, outer: _Scope, redact: Callable[[str], str]) -> _Scope:
     """Return the context inside a line: the line joins the enclosing blocks, and can narrow the URL path."""
     if line is outer.site:
         return replace(outer, blocks=(line,))
@@ -113,7 +113,7 @@ def _scope_inside(line: Line, outer: _Scope, redact: Callable[[str], str]) -> _S
     return replace(outer, blocks=(*outer_blocks, line), path=url_path)
 
 
-def _pool(proxy: Line, scope: _Scope, file: str, redact: Callable[[str], str]) -> Pool:
+def _pool(proxy: CaddyLine, scope: _Scope, file: str, redact: Callable[[str], str]) -> Pool:
     """Convert a proxy directive to a pool, whose only forwarding is that directive itself.
 
     A pool is the list of servers behind a proxy, and a forwarding is a place that leads to it. If the file may not list
@@ -153,7 +153,7 @@ def _pool(proxy: Line, scope: _Scope, file: str, redact: Callable[[str], str]) -
     )
 
 
-def _addresses(proxy: Line) -> Iterator[tuple[str, int]]:
+def _addresses(proxy: CaddyLine) -> Iterator[tuple[str, int]]:
     """Yield each server address of a proxy with its line number: from its own line, ``to``, ``upstream``, ``dial``."""
     for word in proxy.words[1:]:
         is_matcher = word.startswith(("/", "@", "*"))
@@ -165,7 +165,7 @@ def _addresses(proxy: Line) -> Iterator[tuple[str, int]]:
                 yield from ((word, line.number) for word in line.words[1:])
 
 
-def _affinity(proxy: Line, file: str, redact: Callable[[str], str]) -> Evidence[str]:
+def _affinity(proxy: CaddyLine, file: str, redact: Callable[[str], str]) -> Evidence[str]:
     """Return the ``lb_policy`` of a proxy if it keeps a client on one server, else why not. The last one counts."""
     affinity: Evidence[str]
     affinity = Missing.of(Reason.NO_AFFINITY, f"{file}:{proxy.number}", "no lb_policy: Caddy chooses at random")

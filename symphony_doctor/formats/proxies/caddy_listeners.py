@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
-from symphony_doctor.formats.proxies.caddy_tree import Line
+from symphony_doctor.formats.proxies.caddy_tree import CaddyLine
 from symphony_doctor.formats.proxies.listeners import bind_address, host_names, plain_path
 from symphony_doctor.model.load_balancer import ProxyListener
 
 
-def of_site(site: Line, options: Line, file: str, redact: Callable[[str], str]) -> Iterator[ProxyListener]:
+def of_site(site: CaddyLine, options: CaddyLine, file: str, redact: Callable[[str], str]) -> Iterator[ProxyListener]:
     """Yield a listener for each address of a site block in a Caddyfile, on each host that it binds.
 
     ``options`` is the block of global options, which can change the default ports and the bound hosts.
@@ -41,7 +41,7 @@ class _SiteAddress(NamedTuple):
     port: int | None
 
 
-def _site_addresses(site: Line, options: Line) -> Iterator[_SiteAddress]:
+def _site_addresses(site: CaddyLine, options: CaddyLine) -> Iterator[_SiteAddress]:
     """Yield the addresses of a site block, such as ``example.com``, ``:8080`` or ``https://example.com:8443/path``.
 
     An address without a port gets the default port of its scheme, which the global ``options`` can change.
@@ -57,7 +57,7 @@ def _site_addresses(site: Line, options: Line) -> Iterator[_SiteAddress]:
             yield _SiteAddress(scheme, *address)
 
 
-def _has_tls(address: _SiteAddress, site: Line, options: Line) -> bool | None:
+def _has_tls(address: _SiteAddress, site: CaddyLine, options: CaddyLine) -> bool | None:
     """Tell whether Caddy serves an address of a site with TLS; ``None`` if that is unknown.
 
     The scheme, the HTTP port or a ``tls`` directive decide. Without them, Caddy's automatic HTTPS gives TLS to an
@@ -73,7 +73,7 @@ def _has_tls(address: _SiteAddress, site: Line, options: Line) -> bool | None:
     return None if is_auto_https_off else True
 
 
-def _bound_hosts(site: Line, options: Line) -> list[str]:
+def _bound_hosts(site: CaddyLine, options: CaddyLine) -> list[str]:
     """Return the hosts of a site's ``bind``, or else of ``default_bind``. An empty host stands for all addresses."""
     written: list[str] = []
     for line in site.named("bind") or options.named("default_bind"):
@@ -82,7 +82,7 @@ def _bound_hosts(site: Line, options: Line) -> list[str]:
     return [host for host, _ in addresses]
 
 
-def _certificate_files(site: Line) -> Iterator[str]:
+def _certificate_files(site: CaddyLine) -> Iterator[str]:
     """Yield the certificate of each ``tls CERTIFICATE KEY`` of a site, unless its path has a placeholder."""
     for line in site.named("tls"):
         match line.words:
@@ -90,7 +90,7 @@ def _certificate_files(site: Line) -> Iterator[str]:
                 yield certificate
 
 
-def _expects_proxy_protocol(options: Line) -> bool:
+def _expects_proxy_protocol(options: CaddyLine) -> bool:
     """Tell whether the global options wrap the listeners in the PROXY protocol."""
     for servers in options.named("servers"):
         if any(wrappers.named("proxy_protocol") for wrappers in servers.named("listener_wrappers")):
@@ -98,7 +98,7 @@ def _expects_proxy_protocol(options: Line) -> bool:
     return False
 
 
-def of_layer4(server: Line, file: str) -> Iterator[ProxyListener]:
+def of_layer4(server: CaddyLine, file: str) -> Iterator[ProxyListener]:
     """Yield the listeners of a server of the layer4 plugin."""
     for word in server.words:
         if address := bind_address(word.removeprefix("tcp/")):
@@ -106,7 +106,7 @@ def of_layer4(server: Line, file: str) -> Iterator[ProxyListener]:
             yield ProxyListener(f"{file}:{server.number}", *address, tls=any(route.named("tls") for route in routes))
 
 
-def path_within(line: Line, site: Line, outer: str | None, redact: Callable[[str], str]) -> str | None:
+def path_within(line: CaddyLine, site: CaddyLine, outer: str | None, redact: Callable[[str], str]) -> str | None:
     """Return a URL path that the matcher of a directive accepts; ``None`` if none is certain.
 
     ``outer`` is such a path for the surrounding block. A directive without a matcher has the same.
@@ -121,7 +121,7 @@ def path_within(line: Line, site: Line, outer: str | None, redact: Callable[[str
     return outer
 
 
-def _path_of_named_matcher(matcher: str, site: Line, outer: str, redact: Callable[[str], str]) -> str | None:
+def _path_of_named_matcher(matcher: str, site: CaddyLine, outer: str, redact: Callable[[str], str]) -> str | None:
     """Return a URL path with which a WebSocket handshake passes all tests of a Caddy matcher such as ``@ws``.
 
     That is the path that the matcher tests, or else ``outer``, the path of the enclosing block. Return ``None`` if
@@ -138,15 +138,15 @@ def _path_of_named_matcher(matcher: str, site: Line, outer: str, redact: Callabl
     return path
 
 
-def _tests_of_matcher(matcher: str, site: Line) -> list[Line]:
+def _tests_of_matcher(matcher: str, site: CaddyLine) -> list[CaddyLine]:
     """Return the tests of a named matcher. Each definition has a block of tests, or one test in its own line."""
-    tests: list[Line] = []
+    tests: list[CaddyLine] = []
     for definition in site.named(matcher):
-        tests += definition.block or [Line(definition.words[1:], definition.number)]
+        tests += definition.block or [CaddyLine(definition.words[1:], definition.number)]
     return tests
 
 
-def _port(options: Line, name: str, default: int) -> int | None:
+def _port(options: CaddyLine, name: str, default: int) -> int | None:
     """Return the port that a global option sets, or ``default`` without the option; ``None`` if it is not valid."""
     values = [line.first_argument for line in options.named(name) if len(line.words) > 1]
     if not values:

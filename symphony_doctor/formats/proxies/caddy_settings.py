@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 
 from symphony_doctor.formats.proxies import content_policy
-from symphony_doctor.formats.proxies.caddy_tree import Line
+from symphony_doctor.formats.proxies.caddy_tree import CaddyLine
 from symphony_doctor.formats.proxies.content_policy import HEADER, Policies
-from symphony_doctor.formats.proxies.timeouts import Timeouts, timeout, together
+from symphony_doctor.formats.proxies.timeouts import Timeouts, combine_timeouts, timeout
 from symphony_doctor.model.evidence import Missing, Reason
 from symphony_doctor.model.load_balancer import TimeoutSetting, Wrapper
 
 
-def timeouts(proxy: Line, file: str) -> Timeouts:
+def timeouts(proxy: CaddyLine, file: str) -> Timeouts:
     """Return the timeouts that end a forwarded connection. Caddy has no default for them."""
     options = list(_options(proxy))
     for option in options:
@@ -22,10 +22,10 @@ def timeouts(proxy: Line, file: str) -> Timeouts:
     for setting in (TimeoutSetting.READ_TIMEOUT, TimeoutSetting.STREAM_TIMEOUT):
         lines = [option for option in options if option.name == setting]
         all_timeouts += [timeout(setting, line.first_argument, f"{file}:{line.number}") for line in lines]
-    return together(*all_timeouts, where=f"{file}:{proxy.number}")
+    return combine_timeouts(*all_timeouts, where=f"{file}:{proxy.number}")
 
 
-def wrappers(proxy: Line, file: str) -> tuple[tuple[Wrapper, str], ...]:
+def wrappers(proxy: CaddyLine, file: str) -> tuple[tuple[Wrapper, str], ...]:
     """Return the protocols that a proxy adds toward its servers. Each option that begins with ``tls`` turns TLS on."""
     places: dict[Wrapper, str] = {}
     for line in (proxy, *_options(proxy)):
@@ -37,7 +37,7 @@ def wrappers(proxy: Line, file: str) -> tuple[tuple[Wrapper, str], ...]:
     return tuple(places.items())
 
 
-def policies(blocks: Sequence[Line], file: str, redact: Callable[[str], str]) -> Policies:
+def policies(blocks: Sequence[CaddyLine], file: str, redact: Callable[[str], str]) -> Policies:
     """Return the content security policies that Caddy adds to the start page of a proxy.
 
     ``blocks`` are the nested blocks from its site down to the proxy itself. Their lines apply in that order.
@@ -51,11 +51,11 @@ def policies(blocks: Sequence[Line], file: str, redact: Callable[[str], str]) ->
             elif line.name in {"header", "header_down"}:
                 headers = _after_header_directive(headers, line, file, redact)
     proxy = blocks[-1]
-    return content_policy.joined(headers, f"{file}:{proxy.number}")
+    return content_policy.combine_policies(headers, f"{file}:{proxy.number}")
 
 
 def _after_header_directive(
-    headers: list[Policies], directive: Line, file: str, redact: Callable[[str], str]
+    headers: list[Policies], directive: CaddyLine, file: str, redact: Callable[[str], str]
 ) -> list[Policies]:
     """Return the policy headers of a response after a ``header`` or ``header_down`` directive has changed them.
 
@@ -76,17 +76,17 @@ def _after_header_directive(
     return headers
 
 
-def _policy_fields(directive: Line, *, has_matcher: bool) -> Iterator[Line]:
+def _policy_fields(directive: CaddyLine, *, has_matcher: bool) -> Iterator[CaddyLine]:
     """Yield the fields about the Content-Security-Policy header, on the line of a directive and in its block."""
     inline_words = directive.words[2:] if has_matcher else directive.words[1:]
-    for field in (Line(inline_words, directive.number), *(directive.block or ())):
+    for field in (CaddyLine(inline_words, directive.number), *(directive.block or ())):
         header_name = field.name.lstrip("+-?>").removesuffix(":").lower()
         if header_name == HEADER:
             yield field
 
 
 def _after_field(
-    headers: list[Policies], field: Line, directive_name: str, where: str, redact: Callable[[str], str]
+    headers: list[Policies], field: CaddyLine, directive_name: str, where: str, redact: Callable[[str], str]
 ) -> list[Policies]:
     """Return the policy ``headers`` after one field of a ``header`` or ``header_down`` directive has changed them.
 
@@ -101,7 +101,7 @@ def _after_field(
     return [*headers, *new_headers] if is_added else new_headers
 
 
-def _options(proxy: Line) -> Iterator[Line]:
+def _options(proxy: CaddyLine) -> Iterator[CaddyLine]:
     for option in proxy.block or ():
         yield option
         if option.name in {"transport", "upstream"}:

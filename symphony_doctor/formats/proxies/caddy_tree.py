@@ -9,7 +9,7 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from symphony_doctor.formats.position import FormatError, Position
+from symphony_doctor.formats.position import FilePosition, FormatError
 
 _DEPTH: Final = 50
 _MAX_LINES: Final = 600_000
@@ -18,12 +18,12 @@ _MAX_LINES: Final = 600_000
 _TOKEN: Final = re.compile(r'\\?\n|#.*|"(?:[^"\\]|\\[\s\S])*+"|`[^`]*`|["`]|\S+')
 
 
-class Line(Struct, frozen=True):
+class CaddyLine(Struct, frozen=True):
     """The words of a line, without quotes and comments. ``block`` is ``None`` for a line that opens none."""
 
     words: tuple[str, ...]
     number: int
-    block: tuple[Line, ...] | None = None
+    block: tuple[CaddyLine, ...] | None = None
 
     @property
     def name(self) -> str:
@@ -35,17 +35,17 @@ class Line(Struct, frozen=True):
         """Return the word after the name; empty if there is none."""
         return self.words[1] if len(self.words) > 1 else ""
 
-    def named(self, name: str) -> list[Line]:
+    def named(self, name: str) -> list[CaddyLine]:
         """Return the lines of the block that begin with a word."""
         return [line for line in self.block or () if line.name == name]
 
 
-def parse_tree(data: bytes, path: str) -> tuple[Line, ...]:
+def parse_tree(data: bytes, path: str) -> tuple[CaddyLine, ...]:
     """Parse a Caddyfile. Raises ``FormatError`` with file and line."""
     return _read_block(_lines(data.decode("utf-8", "replace"), path), path, 0)
 
 
-def with_snippets(tree: tuple[Line, ...], path: str) -> tuple[Line, ...]:
+def with_snippets(tree: tuple[CaddyLine, ...], path: str) -> tuple[CaddyLine, ...]:
     """Replace each import of a snippet by its lines, and drop the definitions of the imported snippets.
 
     A snippet is a top-level block with the name ``(NAME)``. Raises ``FormatError`` if snippets import each other
@@ -55,13 +55,13 @@ def with_snippets(tree: tuple[Line, ...], path: str) -> tuple[Line, ...]:
     imported: set[str] = set()
     remaining_lines = _MAX_LINES
 
-    def expand(block: tuple[Line, ...], depth: int) -> Iterator[Line]:
+    def expand(block: tuple[CaddyLine, ...], depth: int) -> Iterator[CaddyLine]:
         """Yield the lines of a block, with the imports in it and in its nested blocks replaced."""
         nonlocal remaining_lines
         for line in block:
             remaining_lines -= 1
             if remaining_lines < 0 or depth > 2 * _DEPTH:
-                raise FormatError(Position(path, line.number, 1), "imports of a limited size", "more")
+                raise FormatError(FilePosition(path, line.number, 1), "imports of a limited size", "more")
             if line.name == "import" and line.first_argument in snippets:
                 imported.add(f"({line.first_argument})")
                 yield from expand(snippets[line.first_argument].block or (), depth + 1)
@@ -84,7 +84,7 @@ def _lines(text: str, path: str) -> Iterator[tuple[int, tuple[str, ...]]]:
     for token in _TOKEN.findall(f"{text}\n"):
         is_quoted = token[0] in '"`'
         if is_quoted and len(token) == 1:
-            raise FormatError(Position(path, number, 1), "the closing quote", "the end of the file")
+            raise FormatError(FilePosition(path, number, 1), "the closing quote", "the end of the file")
         number += token.count("\n")
         if token == "\n":  # noqa: S105 - no secret
             yield line_start, tuple(words)
@@ -94,24 +94,24 @@ def _lines(text: str, path: str) -> Iterator[tuple[int, tuple[str, ...]]]:
             words.append(token[1:-1] if is_quoted else token)
 
 
-def _read_block(lines: Iterator[tuple[int, tuple[str, ...]]], path: str, depth: int) -> tuple[Line, ...]:
+def _read_block(lines: Iterator[tuple[int, tuple[str, ...]]], path: str, depth: int) -> tuple[CaddyLine, ...]:
     """Consume lines up to the brace that closes the current block, and return them with their nested blocks.
 
     At ``depth`` 0, read to the end of the file. Raises ``FormatError`` for unbalanced braces or too deep nesting.
     """
-    block: list[Line] = []
+    block: list[CaddyLine] = []
     for number, words in lines:
         if words == ("}",):
             if depth == 0:
-                raise FormatError(Position(path, number, 1), "balanced braces", '"}"')
+                raise FormatError(FilePosition(path, number, 1), "balanced braces", '"}"')
             return tuple(block)
         if words and words[-1] == "{":
             if depth > _DEPTH:
-                raise FormatError(Position(path, number, 1), f"at most {_DEPTH} nested blocks", "more")
-            block.append(Line(words[:-1], number, _read_block(lines, path, depth + 1)))
+                raise FormatError(FilePosition(path, number, 1), f"at most {_DEPTH} nested blocks", "more")
+            block.append(CaddyLine(words[:-1], number, _read_block(lines, path, depth + 1)))
         elif words:
-            block.append(Line(words, number))
+            block.append(CaddyLine(words, number))
     if depth:
         last_number = block[-1].number if block else 1
-        raise FormatError(Position(path, last_number, 1), '"}"', "the end of the file")
+        raise FormatError(FilePosition(path, last_number, 1), '"}"', "the end of the file")
     return tuple(block)

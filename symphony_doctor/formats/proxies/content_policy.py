@@ -43,7 +43,7 @@ def unknown(where: str, cause: str) -> Missing:
     return Missing.of(Reason.NOT_IN_PROXY_FILE, where, f"the content security policy depends on {cause}")
 
 
-def joined(headers: Iterable[Policies], where: str) -> Policies:
+def combine_policies(headers: Iterable[Policies], where: str) -> Policies:
     """Return the policies of several headers of one response."""
     policies: list[ContentPolicy] = []
     for header in headers:

@@ -10,12 +10,20 @@ from typing import Final
 
 from symphony_doctor.formats.host_port import host_port
 from symphony_doctor.formats.proxies import haproxy_settings
-from symphony_doctor.formats.proxies.haproxy_listeners import FAMILY, entrance
-from symphony_doctor.formats.proxies.haproxy_sections import Line, Section, parse_sections
+from symphony_doctor.formats.proxies.haproxy_listeners import FAMILY, listeners_and_path
+from symphony_doctor.formats.proxies.haproxy_sections import HaproxyLine, Section, parse_sections
 from symphony_doctor.formats.proxies.nginx_handshake import header_value
 from symphony_doctor.formats.secrets.harmless import Unlisted
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
-from symphony_doctor.model.load_balancer import Balancing, Forwarding, Layer, Obstacle, Pool, PoolServer, Wrapper
+from symphony_doctor.model.load_balancer import (
+    Balancing,
+    Forwarding,
+    HandshakeBlocker,
+    Layer,
+    Pool,
+    PoolServer,
+    Wrapper,
+)
 from symphony_doctor.model.lookup import by_key
 
 Redact = Callable[[str], str]
@@ -49,7 +57,7 @@ class _Reader:
         self.undecided: list[Missing] = []
         self.certificate_base = _certificate_base(sections)
 
-    def read(self, conditions: Iterable[Line]) -> Balancing:
+    def read(self, conditions: Iterable[HaproxyLine]) -> Balancing:
         """Return a pool for each backend that has servers. ``conditions`` are lines such as ``.if``, left undecided.
 
         The doctor does not evaluate them. So the result lists each as a reason why it is unknown which lines apply.
@@ -77,7 +85,7 @@ class _Reader:
                 for name in self._backend_names(section):
                     yield name, section
 
-    def _lines(self, section: Section) -> tuple[Line, ...]:
+    def _lines(self, section: Section) -> tuple[HaproxyLine, ...]:
         """Return the lines that apply to a section: those of its defaults, then its own."""
         return (*self.defaults[section.where], *section.lines)
 
@@ -128,7 +136,7 @@ class _Reader:
             open_ended=open_ended,
         )
 
-    def _server(self, line: Line) -> PoolServer:
+    def _server(self, line: HaproxyLine) -> PoolServer:
         """Convert a line ``server NAME ADDRESS [OPTION...]`` to a server of a pool."""
         _, _, written, *options = line.words
         # drop a prefix for the address family, such as ipv4@ or tcp6@
@@ -158,7 +166,7 @@ class _Reader:
             return self._affinity_of_balance(self._last_setting(backend, "balance"))
         return self._affinity_of_cookie(backend, cookie)
 
-    def _affinity_of_cookie(self, backend: Section, cookie: Line) -> Evidence[str]:
+    def _affinity_of_cookie(self, backend: Section, cookie: HaproxyLine) -> Evidence[str]:
         """Return the ``cookie`` setting of a backend, or why it does not keep a client on one server.
 
         Each server needs its own value of the cookie, unless HAProxy generates the values (``dynamic``).
@@ -171,12 +179,12 @@ class _Reader:
             return Missing.of(Reason.NO_AFFINITY, cookie.where, why)
         return Seen(self.redact(" ".join(cookie.words[:2])), cookie.where)
 
-    def _last_setting(self, section: Section, keyword: str) -> Line | None:
+    def _last_setting(self, section: Section, keyword: str) -> HaproxyLine | None:
         """Return the last line with a keyword and a value that applies to a section, its defaults included."""
         latest_first = reversed(self._lines(section))
         return next((line for line in latest_first if line.starts(keyword) and len(line.words) > 1), None)
 
-    def _affinity_of_balance(self, line: Line | None) -> Evidence[str]:
+    def _affinity_of_balance(self, line: HaproxyLine | None) -> Evidence[str]:
         """Return a ``balance`` line if its algorithm keeps a client on one server, else the reason or the doubt."""
         if line is None:
             return Missing.of(Reason.NO_AFFINITY, detail="no balance source, cookie or stick on")
@@ -201,7 +209,7 @@ class _Reader:
         # with the lines of `defaults`, which both sections may share, so each line is taken once
         response_lines = tuple(dict.fromkeys((*self._lines(back), *self._lines(front))))
         # the ports of the frontend, and a URL path that leads from them to this backend
-        listeners, path = entrance(front, back.name, self.certificate_base, self.redact)
+        listeners, path = listeners_and_path(front, back.name, self.certificate_base, self.redact)
         return Forwarding(
             title,
             front.where,
@@ -232,12 +240,12 @@ class _Reader:
                 options += line.words[1:]
         return options
 
-    def _handshake_blockers(self, lines: Iterable[Line], where: str) -> Evidence[tuple[Obstacle, ...]]:
+    def _handshake_blockers(self, lines: Iterable[HaproxyLine], where: str) -> Evidence[tuple[HandshakeBlocker, ...]]:
         """Return the header rules that break a WebSocket handshake, which HAProxy otherwise forwards.
 
         The result is unknown if no rule breaks it for certain, but one may: by a condition, a variable or a pattern.
         """
-        blockers: list[Obstacle] = []
+        blockers: list[HandshakeBlocker] = []
         undecided: Missing | None = None
         for line in lines:
             # a rule is: http-request ACTION HEADER [VALUE] [CONDITION]
@@ -253,14 +261,14 @@ class _Reader:
             is_certain = _CONDITIONS.isdisjoint(line.words) and "%" not in value
             if action in {"del-header", "set-header"} and is_certain:
                 expected = f"the header {header.capitalize()} unchanged from the client"
-                blockers.append(Obstacle(line.where, expected, shown))
+                blockers.append(HandshakeBlocker(line.where, expected, shown))
             elif action in {"del-header", "set-header", "replace-header", "replace-value"}:
                 undecided = _unknown(line.where, f"{shown}: its effect on a handshake")
         if undecided is not None and not blockers:
             return undecided
         return Seen(tuple(blockers), where)
 
-    def _rule_without_condition(self, rule: Line) -> str:
+    def _rule_without_condition(self, rule: HaproxyLine) -> str:
         """Return a header rule for display, up to its value. Its condition can contain a secret."""
         shown = list(rule.words[:3])
         shown += [self.redact(header_value(value)) for value in rule.words[3:4]]
@@ -282,14 +290,14 @@ def _certificate_base(sections: tuple[Section, ...]) -> str:
     return ""
 
 
-def _defaults_of(sections: tuple[Section, ...]) -> dict[str, tuple[Line, ...]]:
+def _defaults_of(sections: tuple[Section, ...]) -> dict[str, tuple[HaproxyLine, ...]]:
     """Return the lines of ``defaults`` that apply to each other section, by the position of that section.
 
     A section takes the defaults that it names with ``from``, or else the last ones before it.
     """
-    defaults_by_name: dict[str, tuple[Line, ...]] = {}
-    latest_defaults: tuple[Line, ...] = ()
-    defaults_by_section: dict[str, tuple[Line, ...]] = {}
+    defaults_by_name: dict[str, tuple[HaproxyLine, ...]] = {}
+    latest_defaults: tuple[HaproxyLine, ...] = ()
+    defaults_by_section: dict[str, tuple[HaproxyLine, ...]] = {}
     for section in sections:
         named_defaults = defaults_by_name.get(section.base, ()) if section.base else ()
         if section.keyword == "defaults":

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator, Sequence
 from itertools import pairwise
 from typing import Final, NamedTuple
 
-from symphony_doctor.formats.proxies.haproxy_sections import Line, Section
+from symphony_doctor.formats.proxies.haproxy_sections import HaproxyLine, Section
 from symphony_doctor.formats.proxies.listeners import bind_address, host_names, plain_path
 from symphony_doctor.model.load_balancer import ProxyListener
 
@@ -25,7 +25,7 @@ class _Route(NamedTuple):
     path: str | None
 
 
-def entrance(
+def listeners_and_path(
     front: Section, backend: str, certificate_base: str, redact: Callable[[str], str]
 ) -> tuple[tuple[ProxyListener, ...], str | None]:
     """Return the listeners of a frontend, and a URL path that leads from them to a backend.
@@ -68,7 +68,7 @@ def _route_to_backend(
     return next((route for route in routes if route.path), routes[0])
 
 
-def _certificate_files(bind: Line, certificate_base: str) -> Iterator[str]:
+def _certificate_files(bind: HaproxyLine, certificate_base: str) -> Iterator[str]:
     """Yield the path after each ``crt`` of a ``bind`` line, unless it has a variable."""
     for option, file in pairwise(bind.words):
         if option == "crt" and "$" not in file:

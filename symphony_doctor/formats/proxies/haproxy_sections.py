@@ -12,7 +12,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from symphony_doctor.formats.position import FormatError, Position
+from symphony_doctor.formats.position import FilePosition, FormatError
 
 SECTIONS: Final = frozenset(
     {
@@ -23,7 +23,7 @@ SECTIONS: Final = frozenset(
 )  # fmt: skip
 
 
-class Line(Struct, frozen=True):
+class HaproxyLine(Struct, frozen=True):
     """The words of a line, without quotes and comments. ``where`` is ``FILE:LINE``."""
 
     words: tuple[str, ...]
@@ -45,7 +45,7 @@ class Section(Struct, frozen=True):
     name: str
     base: str
     where: str
-    lines: tuple[Line, ...]
+    lines: tuple[HaproxyLine, ...]
 
 
 def is_haproxy(data: bytes) -> bool:
@@ -58,15 +58,15 @@ def is_haproxy(data: bytes) -> bool:
     return False
 
 
-def parse_sections(data: bytes, path: str) -> tuple[tuple[Section, ...], tuple[Line, ...]]:
+def parse_sections(data: bytes, path: str) -> tuple[tuple[Section, ...], tuple[HaproxyLine, ...]]:
     """Return the sections, and the conditional lines (``.if``) that only the running program decides.
 
     Raises ``FormatError`` with file and line.
     """
     sections: list[Section] = []
-    conditions: list[Line] = []
-    header: Line | None = None
-    lines: list[Line] = []
+    conditions: list[HaproxyLine] = []
+    header: HaproxyLine | None = None
+    lines: list[HaproxyLine] = []
     for line in _lines(data, path):
         if line.words[0].startswith("."):
             conditions.append(line)
@@ -77,14 +77,14 @@ def parse_sections(data: bytes, path: str) -> tuple[tuple[Section, ...], tuple[L
             lines = []
         elif header is None:
             _, _, line_number = line.where.rpartition(":")
-            place = Position(path, int(line_number), 1)
+            place = FilePosition(path, int(line_number), 1)
             raise FormatError(place, "a section such as global, defaults, frontend or backend", "something else")
         else:
             lines.append(line)
     return (*sections, *_section(header, lines)), tuple(conditions)
 
 
-def _section(header: Line | None, lines: list[Line]) -> Iterator[Section]:
+def _section(header: HaproxyLine | None, lines: list[HaproxyLine]) -> Iterator[Section]:
     """Yield the section with a header line ``KEYWORD [NAME] [from BASE]``; nothing before the first header."""
     if header is not None:
         keyword, *rest = header.words
@@ -93,15 +93,15 @@ def _section(header: Line | None, lines: list[Line]) -> Iterator[Section]:
         yield Section(keyword, name, base, header.where, tuple(lines))
 
 
-def _lines(data: bytes, path: str) -> Iterator[Line]:
+def _lines(data: bytes, path: str) -> Iterator[HaproxyLine]:
     """Yield the lines that have words, split as a shell would. Raises ``FormatError``."""
     for number, raw in enumerate(data.decode("utf-8", "replace").split("\n"), 1):
         if "\0" in raw:
-            raise FormatError(Position(path, number, 1), "text", "a NUL byte")
+            raise FormatError(FilePosition(path, number, 1), "text", "a NUL byte")
         try:
             words = shlex.split(raw, comments=True)
         except ValueError as error:
             # the error is "No closing quotation" or "No escaped character"
-            raise FormatError(Position(path, number, 1), "a line of words", str(error).lower()) from None
+            raise FormatError(FilePosition(path, number, 1), "a line of words", str(error).lower()) from None
         if words:
-            yield Line(tuple(words), f"{path}:{number}")
+            yield HaproxyLine(tuple(words), f"{path}:{number}")

@@ -6,13 +6,13 @@ from collections.abc import Callable, Sequence
 
 from symphony_doctor.formats.proxies import content_policy
 from symphony_doctor.formats.proxies.content_policy import HEADER, Policies
-from symphony_doctor.formats.proxies.haproxy_sections import Line
-from symphony_doctor.formats.proxies.timeouts import Timeouts, timeout, together
+from symphony_doctor.formats.proxies.haproxy_sections import HaproxyLine
+from symphony_doctor.formats.proxies.timeouts import Timeouts, combine_timeouts, timeout
 from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.load_balancer import TimeoutSetting
 
 
-def timeouts(front: Sequence[Line], back: Sequence[Line], where: str) -> Timeouts:
+def timeouts(front: Sequence[HaproxyLine], back: Sequence[HaproxyLine], where: str) -> Timeouts:
     """Return ``timeout tunnel`` of the backend, which replaces the other two. HAProxy has no default for any."""
     rule = next((line for line in (*front, *back) if line.starts("http-request", "set-timeout")), None)
     if rule is not None:
@@ -20,15 +20,15 @@ def timeouts(front: Sequence[Line], back: Sequence[Line], where: str) -> Timeout
     tunnel = _timeout(back, TimeoutSetting.TUNNEL)
     if isinstance(tunnel, Missing) or tunnel.value:
         return tunnel
-    return together(_timeout(front, TimeoutSetting.CLIENT), _timeout(back, TimeoutSetting.SERVER), where=where)
+    return combine_timeouts(_timeout(front, TimeoutSetting.CLIENT), _timeout(back, TimeoutSetting.SERVER), where=where)
 
 
-def _timeout(lines: Sequence[Line], setting: TimeoutSetting) -> Timeouts:
+def _timeout(lines: Sequence[HaproxyLine], setting: TimeoutSetting) -> Timeouts:
     last = next((line for line in reversed(lines) if line.starts(*setting.split())), None)
     return timeout(setting, last.word(2), last.where, unit=0.001) if last else Seen((), "")
 
 
-def policies(lines: Sequence[Line], where: str, redact: Callable[[str], str]) -> Policies:
+def policies(lines: Sequence[HaproxyLine], where: str, redact: Callable[[str], str]) -> Policies:
     """Return the content security policies that a response has after all header rules.
 
     ``lines`` are those of the backend, then of the frontend. A rule with a condition makes the result unknown.
@@ -49,4 +49,4 @@ def policies(lines: Sequence[Line], where: str, redact: Callable[[str], str]) ->
                 # further arguments are a condition, such as "if ..."
                 case _:
                     headers.append(content_policy.unknown(rule.where, "a condition"))
-    return content_policy.joined(headers, where)
+    return content_policy.combine_policies(headers, where)

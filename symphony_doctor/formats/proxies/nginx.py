@@ -16,10 +16,10 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from symphony_doctor.formats.host_port import host_port
-from symphony_doctor.formats.position import FormatError, Position
+from symphony_doctor.formats.position import FilePosition, FormatError
 from symphony_doctor.formats.proxies import nginx_inherited
-from symphony_doctor.formats.proxies.nginx_handshake import Level, obstacles
-from symphony_doctor.formats.proxies.nginx_listeners import Servers, path_within
+from symphony_doctor.formats.proxies.nginx_handshake import HandshakeSettings, handshake_blockers
+from symphony_doctor.formats.proxies.nginx_listeners import NginxServers, path_within
 from symphony_doctor.formats.proxies.nginx_tree import Directive, ReadInclude, parse_tree, place_of
 from symphony_doctor.formats.proxies.nginx_variables import Maps, Values, is_of_the_client
 from symphony_doctor.formats.proxies.timeouts import Timeouts
@@ -28,8 +28,8 @@ from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
 from symphony_doctor.model.load_balancer import (
     Balancing,
     Forwarding,
+    HandshakeBlocker,
     Layer,
-    Obstacle,
     Pool,
     PoolServer,
     ProxyListener,
@@ -49,7 +49,7 @@ _KEY_OF_VARIABLES: Final = re.compile(r"(?:\$\w+|\$\{\w+\}|[^\w$]{1,3})+")
 _DEFAULT_PORTS: Final = {"http": 80, "https": 443}
 _IDLE_TIMEOUTS: Final = {Layer.HTTP: TimeoutSetting.PROXY_READ_TIMEOUT, Layer.TCP: TimeoutSetting.PROXY_TIMEOUT}
 _NO_AFFINITY: Final = Missing.of(Reason.NO_AFFINITY, detail="no ip_hash, hash or sticky")
-_NO_HANDSHAKE: Final[Seen[tuple[Obstacle, ...]]] = Seen((), "")
+_NO_HANDSHAKE: Final[Seen[tuple[HandshakeBlocker, ...]]] = Seen((), "")
 
 Redact = Callable[[str], str]
 """Masks what is secret in a text that may be displayed."""
@@ -61,7 +61,7 @@ def parse(data: bytes, path: str, read_include: ReadInclude, redact: Redact) -> 
     tree = parse_tree(data, path, read_include)
     if not any(directive.name in _NGINX_BLOCKS for directive in tree):
         raise FormatError(
-            Position(path, 1, 1), "an nginx or HAProxy configuration", "no http, stream, server or upstream block"
+            FilePosition(path, 1, 1), "an nginx or HAProxy configuration", "no http, stream, server or upstream block"
         )
     return _Reader(tree, redact).read()
 
@@ -81,7 +81,7 @@ def _wrappers(block: Iterable[Directive]) -> _Wrappers:
 class _Scope(Struct, frozen=True):
     """The settings in effect in a block. ``level`` is ``None`` in the stream module."""
 
-    level: Level | None
+    level: HandshakeSettings | None
     values: Values
     server: str = ""
     location: str = ""
@@ -100,7 +100,7 @@ class _Reader:
         self.redact = redact
         self.http, self.stream = _split_into_http_and_stream(tree)
         self.maps = Maps(block for block in (*self.stream, *self.http) if block.name in {"map", "geo", "split_clients"})
-        self.servers = Servers(self.http, redact)
+        self.servers = NginxServers(self.http, redact)
         # the pools without their forwardings, by layer and by name or address
         self.pools: dict[tuple[Layer, str], Pool] = {}
         # an upstream that is read for both layers must give one pool
@@ -116,7 +116,7 @@ class _Reader:
                 if directive.name == "upstream":
                     self._read_upstream(directive, layer)
         # these two record the forwardings, and add a pool for each target that is a plain address
-        self._read_http(self.http, _Scope(level=Level(), values={}))
+        self._read_http(self.http, _Scope(level=HandshakeSettings(), values={}))
         self._read_stream_servers()
         # an upstream outside the http and stream blocks is registered for both layers, but is one pool
         distinct_pools = {id(pool): pool for pool in self.pools.values()}
@@ -131,7 +131,7 @@ class _Reader:
 
         Each is recorded with the settings in effect in its server: the server's own, or those of the stream block.
         """
-        servers = Servers(self.stream, self.redact)
+        servers = NginxServers(self.stream, self.redact)
         timeout_directive = _IDLE_TIMEOUTS[Layer.TCP]
         outer_timeouts = nginx_inherited.timeouts_within(self.stream, timeout_directive, None)
         for server in self.stream:
@@ -280,7 +280,7 @@ class _Reader:
         """
         return replace(
             outer,
-            level=(outer.level or Level()).within(directives),
+            level=(outer.level or HandshakeSettings()).within(directives),
             values=self._variables_within(outer.values, directives),
             timeouts=nginx_inherited.timeouts_within(directives, _IDLE_TIMEOUTS[Layer.HTTP], outer.timeouts),
             header_lines=nginx_inherited.policy_lines(directives, outer.header_lines),
@@ -331,7 +331,9 @@ class _Reader:
             self.undecided.append(_unknown(where, f"proxy_pass to {self.redact(target)}: its destination"))
             return
         # the directives that keep a WebSocket handshake from reaching the node
-        blockers = _NO_HANDSHAKE if scope.level is None else obstacles(scope.level, where, self.maps, self.redact)
+        blockers = (
+            _NO_HANDSHAKE if scope.level is None else handshake_blockers(scope.level, where, self.maps, self.redact)
+        )
         expand_variables = partial(self._expand, scope)
         forwarding = Forwarding(
             title,

@@ -19,7 +19,7 @@ from symphony_doctor.formats.proxies.nginx_tree import Directive, place_of
 from symphony_doctor.formats.proxies.nginx_variables import Maps
 from symphony_doctor.formats.secrets.harmless import Unlisted
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
-from symphony_doctor.model.load_balancer import Obstacle
+from symphony_doctor.model.load_balancer import HandshakeBlocker
 from symphony_doctor.model.words import plural
 
 VERSION: Final = "proxy_http_version 1.1"
@@ -28,7 +28,7 @@ CONNECTION: Final = 'proxy_set_header Connection "upgrade"'
 EMPTY: Final = '""'
 
 
-class Level(Struct, frozen=True):
+class HandshakeSettings(Struct, frozen=True):
     """The handshake settings of a block: HTTP version, headers by lower-case name, and shadowed outer headers."""
 
     version: Directive | None = None
@@ -37,7 +37,7 @@ class Level(Struct, frozen=True):
     missing: Directive | None = None
     """an include whose file is missing: it may set any of them"""
 
-    def within(self, block: Iterable[Directive]) -> Level:
+    def within(self, block: Iterable[Directive]) -> HandshakeSettings:
         """Return the settings in effect in a nested block. Raises ``FormatError``."""
         headers: dict[str, Directive] = {}
         level = self
@@ -56,7 +56,9 @@ class Level(Struct, frozen=True):
         return replace(level, headers=headers, shadowed={**self.shadowed, **self.headers})
 
 
-def obstacles(level: Level, where: str, maps: Maps, redact: Callable[[str], str]) -> Evidence[tuple[Obstacle, ...]]:
+def handshake_blockers(
+    level: HandshakeSettings, where: str, maps: Maps, redact: Callable[[str], str]
+) -> Evidence[tuple[HandshakeBlocker, ...]]:
     """Return the settings that stop the ``proxy_pass`` at ``where`` from forwarding a WebSocket handshake.
 
     A handshake needs HTTP/1.1 and the headers Upgrade and Connection, which nginx drops by default. The result is
@@ -70,7 +72,7 @@ def obstacles(level: Level, where: str, maps: Maps, redact: Callable[[str], str]
     for name, expected, is_valid in (("upgrade", UPGRADE, _is_websocket), ("connection", CONNECTION, _asks_upgrade)):
         header = level.headers.get(name)
         if header is None:
-            blockers.append(Obstacle(where, expected, _why_absent(name, level)))
+            blockers.append(HandshakeBlocker(where, expected, _why_absent(name, level)))
             continue
         written_name, written_value = header.arguments
         # the value that the header gets during a handshake; None if it is unknown
@@ -81,7 +83,7 @@ def obstacles(level: Level, where: str, maps: Maps, redact: Callable[[str], str]
             why = f"{shown}: the configuration alone does not show its value in a handshake"
             undecided = Missing.of(Reason.UNREADABLE, header.where, why)
         elif not is_valid(value):
-            blockers.append(Obstacle(header.where, expected, shown))
+            blockers.append(HandshakeBlocker(header.where, expected, shown))
     missing_include = level.missing
     if blockers and missing_include is not None:
         why = f"the file {redact(missing_include.arguments[0])} is missing, which may set headers"
@@ -91,13 +93,15 @@ def obstacles(level: Level, where: str, maps: Maps, redact: Callable[[str], str]
     return Seen(tuple(blockers), where)
 
 
-def _version_blockers(version: Directive | None, where: str, redact: Callable[[str], str]) -> Iterator[Obstacle]:
+def _version_blockers(
+    version: Directive | None, where: str, redact: Callable[[str], str]
+) -> Iterator[HandshakeBlocker]:
     """Yield a blocker unless ``proxy_http_version`` is set to 1.1."""
     if version is None:
-        yield Obstacle(where, VERSION, "not set: HTTP/1.0 before nginx 1.29.7")
+        yield HandshakeBlocker(where, VERSION, "not set: HTTP/1.0 before nginx 1.29.7")
     elif version.arguments[0] != "1.1":
         shown = redact(header_value(version.arguments[0]))
-        yield Obstacle(version.where, VERSION, f"proxy_http_version {shown}")
+        yield HandshakeBlocker(version.where, VERSION, f"proxy_http_version {shown}")
 
 
 _HEADER_VALUE: Final = re.compile(
@@ -119,7 +123,7 @@ def _asks_upgrade(value: str) -> bool:
     return "upgrade" in (word.strip().lower() for word in value.split(","))
 
 
-def _why_absent(name: str, level: Level) -> str:
+def _why_absent(name: str, level: HandshakeSettings) -> str:
     if name in level.shadowed:
         return f"not set: the headers of this block replace the one at {level.shadowed[name].where}"
     return "not set"

@@ -50,7 +50,7 @@ def policies(
     if not headers:
         return _missing_include(lines, "a content security policy") or Seen((), where)
     parsed = (content_policy.parse(expand(value), place, redact) for value, place in headers)
-    return content_policy.joined(parsed, where)
+    return content_policy.combine_policies(parsed, where)
 
 
 def _policies_of_add_header(lines: Sequence[Directive]) -> list[tuple[str, str]]:

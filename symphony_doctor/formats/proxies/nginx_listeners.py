@@ -15,7 +15,7 @@ _PLAIN_PATTERN: Final = re.compile(r"\^(/[\w/-]*)(?:/\?)?(?:\(?\.\*\)?)?\$?")
 """A regular expression of a location that only spells out a path."""
 
 
-class Servers:
+class NginxServers:
     """The servers of ``http`` or ``stream``. Those on one address share its ``listen`` options, such as ``ssl``."""
 
     def __init__(self, block: Sequence[Directive], redact: Callable[[str], str]) -> None:

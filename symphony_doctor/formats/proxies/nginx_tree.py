@@ -14,7 +14,7 @@ from typing import Any, Final, TypeAlias
 from msgspec import Struct
 from msgspec.structs import replace
 
-from symphony_doctor.formats.position import FormatError, Position
+from symphony_doctor.formats.position import FilePosition, FormatError
 
 DEPTH: Final = 50
 """Maximum nesting of blocks and includes. In nginx, only the limit of open files ends an include loop."""
@@ -41,10 +41,10 @@ class Directive(Struct, frozen=True):
     block: tuple[Directive, ...] | None = None
 
 
-def place_of(directive: Directive) -> Position:
+def place_of(directive: Directive) -> FilePosition:
     """Return the position of a directive, for an error."""
     file, _, line = directive.where.rpartition(":")
-    return Position(file, int(line), 1)
+    return FilePosition(file, int(line), 1)
 
 
 def parse_tree(data: bytes, path: str, read_include: ReadInclude) -> tuple[Directive, ...]:
@@ -76,7 +76,7 @@ class _Reader:
         """
         directives: list[Directive] = []
         for statement in statements:
-            place = Position(path, statement["line"], 1)
+            place = FilePosition(path, statement["line"], 1)
             self.count += 1
             if self.count > MAX_DIRECTIVES:
                 raise FormatError(place, f"at most {MAX_DIRECTIVES:,} directives with all includes", "more")
@@ -91,7 +91,7 @@ class _Reader:
                 directives.append(Directive(name, arguments, f"{path}:{place.line}", block))
         return tuple(directives)
 
-    def _include(self, arguments: tuple[str, ...], place: Position, depth: int) -> Iterator[Directive]:
+    def _include(self, arguments: tuple[str, ...], place: FilePosition, depth: int) -> Iterator[Directive]:
         """Yield the directives of the files that an ``include`` names, or the ``include`` itself if they are missing.
 
         Raises ``FormatError`` for an unreadable file, and for a file that includes itself.
@@ -126,14 +126,14 @@ def _parse_file(data: bytes, path: str) -> list[dict[str, Any]]:
 
     if b"\0" in data:
         line = data.count(b"\n", 0, data.index(b"\0")) + 1
-        raise FormatError(Position(path, line, 1), "text", "a NUL byte")
+        raise FormatError(FilePosition(path, line, 1), "text", "a NUL byte")
     # without a final line feed, crossplane silently drops the last word
     with _in_memory(data + b"\n") as name:
         _check_statements(crossplane.lex(name), path)
         payload = crossplane.parse(name, single=True, check_ctx=False, check_args=False)
     if payload["errors"]:
         first_error = payload["errors"][0]
-        raise FormatError(Position(path, first_error["line"] or 1, 1), "an nginx configuration", "something else")
+        raise FormatError(FilePosition(path, first_error["line"] or 1, 1), "an nginx configuration", "something else")
     only_file = payload["config"][0]
     statements: list[dict[str, Any]] = only_file["parsed"]
     return statements
@@ -149,20 +149,20 @@ def _check_statements(tokens: Iterable[tuple[str, int, bool]], path: str) -> Non
     try:
         for delimiter, line in _delimiters(tokens):
             if delimiter == "}" and is_in_statement:
-                raise FormatError(Position(path, line, 1), '";"', '"}"')
+                raise FormatError(FilePosition(path, line, 1), '";"', '"}"')
             if delimiter in {";", "{"} and not is_in_statement:
-                raise FormatError(Position(path, line, 1), "a directive", f'"{delimiter}"')
+                raise FormatError(FilePosition(path, line, 1), "a directive", f'"{delimiter}"')
             depth += {"{": 1, "}": -1}.get(delimiter, 0)
             if depth > DEPTH:  # crossplane would hit the recursion limit, whose message varies
-                raise FormatError(Position(path, line, 1), f"at most {DEPTH} nested blocks", "more")
+                raise FormatError(FilePosition(path, line, 1), f"at most {DEPTH} nested blocks", "more")
             is_in_statement = not delimiter
             last_line = line
     except crossplane.errors.NgxParserSyntaxError as error:
         # the error has a text such as: unexpected "}"
-        place = Position(path, error.lineno or last_line, 1)
+        place = FilePosition(path, error.lineno or last_line, 1)
         raise FormatError(place, "balanced braces", str(error.strerror)) from None
     if is_in_statement:
-        raise FormatError(Position(path, last_line, 1), '";"', "the end of the file")
+        raise FormatError(FilePosition(path, last_line, 1), '";"', "the end of the file")
 
 
 def _delimiters(tokens: Iterable[tuple[str, int, bool]]) -> Iterator[tuple[str, int]]:

@@ -26,7 +26,7 @@ def timeout(setting: TimeoutSetting, written: str, where: str, *, unit: float = 
     return Seen((ProxyTimeout(setting, seconds, where),) if seconds else (), where)
 
 
-def together(*settings: Timeouts, where: str) -> Timeouts:
+def combine_timeouts(*settings: Timeouts, where: str) -> Timeouts:
     """Return the timeouts of several settings that all apply. If one of them is unknown, so is the result."""
     timeouts: list[ProxyTimeout] = []
     for setting in settings:

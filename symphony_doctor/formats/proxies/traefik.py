@@ -13,9 +13,9 @@ from functools import partial
 from typing import Any, Final
 
 from symphony_doctor.formats.host_port import host_port
-from symphony_doctor.formats.position import FormatError, Position
+from symphony_doctor.formats.position import FilePosition, FormatError
 from symphony_doctor.formats.proxies import traefik_settings
-from symphony_doctor.formats.proxies.traefik_listeners import EntryPoint, entrance, entry_points
+from symphony_doctor.formats.proxies.traefik_listeners import EntryPoint, entry_points, listeners_and_path
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
 from symphony_doctor.model.load_balancer import Balancing, Forwarding, Layer, Pool, PoolServer, Wrapper
 
@@ -40,7 +40,7 @@ def parse(data: bytes, path: str, redact: Callable[[str], str]) -> Balancing:
     sections = {Layer.HTTP: _as_mapping(document.get("http")), Layer.TCP: _as_mapping(document.get("tcp"))}
     if not any(_as_mapping(section.get("services")) for section in sections.values()):
         raise FormatError(
-            Position(path, 1, 1), "services of Traefik", "none; they may be in a different file or in labels"
+            FilePosition(path, 1, 1), "services of Traefik", "none; they may be in a different file or in labels"
         )
     points = entry_points(_as_options(document.get("entryPoints")))
     locate = partial(_first_line_with, text, path)
@@ -58,7 +58,7 @@ def _load(text: str, path: str) -> Mapping[str, Any]:
         document = tomllib.loads(text) if re.search(r"^[ \t]*\[", text, re.MULTILINE) else yaml.safe_load(text)
     # PyYAML raises the last two for a value that does not fit its tag, such as `!!timestamp x`
     except (tomllib.TOMLDecodeError, yaml.YAMLError, ValueError, RecursionError, AttributeError, LookupError):
-        raise FormatError(Position(path, 1, 1), "YAML or TOML", "something else") from None
+        raise FormatError(FilePosition(path, 1, 1), "YAML or TOML", "something else") from None
     return _as_mapping(document)
 
 
@@ -86,7 +86,7 @@ def pools(
         """Describe how a router leads to its service. ``wrappers`` are the protocols that the service adds."""
         title = f"router {redact(name)}"
         where = locate("routers", name)
-        listeners, path = entrance(router, layer, points, where, redact)
+        listeners, path = listeners_and_path(router, layer, points, where, redact)
         # Nothing blocks a WebSocket: Traefik passes handshakes on by itself, and its timeouts do not end an established
         # connection.
         return Forwarding(

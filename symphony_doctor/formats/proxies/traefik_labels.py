@@ -15,7 +15,7 @@ from typing import Any, Final, TypeAlias
 from msgspec import Struct
 from msgspec.structs import replace
 
-from symphony_doctor.formats.position import FormatError, Position
+from symphony_doctor.formats.position import FilePosition, FormatError
 from symphony_doctor.formats.proxies import traefik
 from symphony_doctor.formats.proxies.content_policy import HEADER
 from symphony_doctor.formats.proxies.listeners import bind_address
@@ -71,7 +71,7 @@ def parse(data: bytes, path: str, read_include: ReadInclude, redact: Callable[[s
     for layer in Layer:
         pools += labels.pools(layer, redact)
     if not pools:
-        raise FormatError(Position(path, 1, 1), "services with labels of Traefik", "none")
+        raise FormatError(FilePosition(path, 1, 1), "services with labels of Traefik", "none")
     return Balancing(PROGRAM, tuple(pools))
 
 
@@ -210,7 +210,7 @@ class _Labels:
                 working[name] = first.where
         return (working, "") if working else (ignored, why_ignored)
 
-    def _add_middlewares(self, service: compose_file.Service) -> None:
+    def _add_middlewares(self, service: compose_file.ComposeService) -> None:
         """Record a container's middlewares in the structure of a file. Routers of all containers can use them."""
         for label, value in service.labels:
             if match := _MIDDLEWARE.fullmatch(label.lower()):
@@ -222,7 +222,7 @@ class _Labels:
                     middleware["headers"] = {"contentSecurityPolicy": value}
                     self.middleware_places.setdefault(("middlewares", name), self._label_place(service.name, label))
 
-    def _add_container(self, container: compose_file.Service) -> None:
+    def _add_container(self, container: compose_file.ComposeService) -> None:
         """Record the services and routers that a container's labels define, unless they disable Traefik."""
         labels = {name.lower(): value for name, value in container.labels}
         if not _is_meant_for_traefik(labels):
@@ -237,7 +237,7 @@ class _Labels:
                 self._add_layer(container, layer, definitions, why_unused)
 
     def _add_layer(
-        self, container: compose_file.Service, layer: Layer, definitions: _Definitions, why_unused: str
+        self, container: compose_file.ComposeService, layer: Layer, definitions: _Definitions, why_unused: str
     ) -> None:
         """Record a container's services and routers of one layer. Where it has none, Traefik makes a default one.
 
@@ -284,7 +284,7 @@ def _needs_enable_label(project: compose_file.Project) -> bool:
     return exposed_by_default is not None and exposed_by_default[1].lower() not in _TRUE
 
 
-def _definitions(container: compose_file.Service) -> _Definitions:
+def _definitions(container: compose_file.ComposeService) -> _Definitions:
     """Group the labels ``traefik.LAYER.GROUP.NAME.OPTION`` of a container. Only the name keeps its case."""
     definitions: _Definitions = {}
     for label, value in container.labels:
@@ -295,7 +295,7 @@ def _definitions(container: compose_file.Service) -> _Definitions:
     return definitions
 
 
-def _server(container: compose_file.Service, options: Mapping[str, str], where: str, why_unused: str) -> _Server:
+def _server(container: compose_file.ComposeService, options: Mapping[str, str], where: str, why_unused: str) -> _Server:
     """Describe a container as a server of a service. Without a port label, Traefik takes its lowest exposed port."""
     port = options[_PORT_OPTION] if _PORT_OPTION in options else min(container.exposed, default="")
     address = options.get("loadbalancer.server.url") or f"{container.name}:{port}"
@@ -322,7 +322,7 @@ def _split_list(value: str) -> list[str]:
     return value.replace(",", " ").split()
 
 
-def _published_entry_points(service: compose_file.Service) -> Iterator[tuple[str, EntryPoint]]:
+def _published_entry_points(service: compose_file.ComposeService) -> Iterator[tuple[str, EntryPoint]]:
     """Yield the entry points of a container of Traefik, with the addresses at which its host publishes them."""
     options = (*service.words, *(f"{name}={value}" for name, value in service.environment))
     for name, point in entry_points(options).items():

@@ -60,7 +60,7 @@ class _Matcher(NamedTuple):
         return self.name in {"Host", "Path", "PathPrefix"} or tests_handshake
 
 
-def entrance(
+def listeners_and_path(
     router: Mapping[str, Any], layer: Layer, points: Mapping[str, EntryPoint], where: str, redact: Callable[[str], str]
 ) -> tuple[tuple[ProxyListener, ...], str | None]:
     """Return the listeners of a router, and a URL path that its rule accepts.

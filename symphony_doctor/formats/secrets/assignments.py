@@ -118,7 +118,7 @@ _END_OF_KEY: Final = lazy_pattern(r"(?:…|\\u2026)[A-Z2-7]{4}")
 """What is left of a public key that is shortened in the middle."""
 
 
-def assigned(text: str) -> Iterator[Place]:
+def assigned_secrets(text: str) -> Iterator[Place]:
     """Yield the spans of the values that follow names of secrets, such as ``password=``, in order and disjoint."""
     searched_until = 0
     for word_start, word_end in _secret_words(text):

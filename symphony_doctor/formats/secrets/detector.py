@@ -32,7 +32,7 @@ class Suspicion(StrEnum):
     OPAQUE = "random text"
 
 
-class Suspect(Struct, frozen=True, order=True):
+class SuspectedSecret(Struct, frozen=True, order=True):
     """The line (from 1) and the kind of a suspected secret. It never contains the value."""
 
     line: int
@@ -132,12 +132,14 @@ def _plain_sign(match: re.Match[bytes]) -> bytes:
     return bytes([int(match["code"], 16)])
 
 
-def detect(content: bytes) -> Iterator[Suspect]:
+def detect(content: bytes) -> Iterator[SuspectedSecret]:
     """Yield the suspected secrets of a document, in the order of its lines.
 
     First find suspicious texts among its distinct words, at most ``_MAX_SUSPECTS``. Then find the lines that have them.
     """
-    suspects = {Suspect(_line_number(content, key.start()), Suspicion.KEY) for key in _PRIVATE_BLOCK.finditer(content)}
+    suspects = {
+        SuspectedSecret(_line_number(content, key.start()), Suspicion.KEY) for key in _PRIVATE_BLOCK.finditer(content)
+    }
     escaped_texts: dict[str, Suspicion] = {}
     for suspect in islice(_suspect_texts(content), _MAX_SUSPECTS):
         lines = tuple(_lines_with(content, suspect.text, suspect.name))
@@ -147,7 +149,7 @@ def detect(content: bytes) -> Iterator[Suspect]:
         if not lines:
             # the document has this text only with escapes; such texts are searched for at the end
             escaped_texts[suspect.text] = suspect.kind
-        suspects.update(Suspect(line, suspect.kind) for line in lines)
+        suspects.update(SuspectedSecret(line, suspect.kind) for line in lines)
     if escaped_texts:
         suspects.update(_in_escaped_lines(content, escaped_texts))
     yield from sorted(suspects)
@@ -218,15 +220,15 @@ _MAX_NAME_DISTANCE_BYTES: Final = 128
 """Bytes between the beginning of a name and its value, at most."""
 
 
-def _in_escaped_lines(content: bytes, escaped_texts: dict[str, Suspicion]) -> Iterator[Suspect]:
+def _in_escaped_lines(content: bytes, escaped_texts: dict[str, Suspicion]) -> Iterator[SuspectedSecret]:
     """Locate suspects that appear only after unescaping. Report line 1 for those that no single line contains."""
     unlocated = dict(escaped_texts)
     for number, line in enumerate(content.split(b"\n"), 1):
         if unlocated and (b"%" in line or b"\\" in line or b"&" in line):
             plain = " ".join(_words(line))
             for text in [text for text in unlocated if text in plain]:
-                yield Suspect(number, unlocated.pop(text))
-    yield from (Suspect(1, kind) for kind in unlocated.values())
+                yield SuspectedSecret(number, unlocated.pop(text))
+    yield from (SuspectedSecret(1, kind) for kind in unlocated.values())
 
 
 def _suspects_in_words(words: set[str], *, encoded: bool = False) -> Iterator[_SuspectText]:

@@ -18,7 +18,7 @@ from msgspec import Struct
 from symphony_doctor.formats.nats import jwt, nkey
 from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.formats.secrets import token_formats as secret_formats
-from symphony_doctor.formats.secrets.assignments import assigned
+from symphony_doctor.formats.secrets.assignments import assigned_secrets
 
 _JWT: Final = lazy_pattern(r"eyJ[A-Za-z0-9_-]{8,}\.[A-Za-z0-9_-]{8,}(?:\.[A-Za-z0-9_-]*)*")
 _LETTERS: Final = lazy_pattern(r"[A-Za-z0-9_-]+")
@@ -199,7 +199,7 @@ def may_stand_alone(text: str) -> bool:
 def _by_form(text: str) -> Iterator[SecretSpan]:
     yield from _keys(text)
     yield from (SecretSpan(*place, SecretKind.PASSWORD_HASH) for place in secret_formats.hashes(text))
-    yield from encoded(text, runs(text.encode("utf-8", "replace")))
+    yield from secrets_in_base64(text, runs(text.encode("utf-8", "replace")))
     yield from (SecretSpan(*match.span(), SecretKind.TOKEN) for match in (*jwts(text), *_JSON.finditer(text)))
 
 
@@ -263,13 +263,13 @@ def _by_form_and_name(text: str, public_jwts: list[tuple[int, int]]) -> Iterator
         (secret_formats.random_runs(text, filter(_may_be_random, long_runs), public_jwts), SecretKind.TOKEN),
         (secret_formats.logins(text), SecretKind.PASSWORD),
         (secret_formats.options(text), SecretKind.PASSWORD),
-        (assigned(text), SecretKind.PASSWORD),
+        (assigned_secrets(text), SecretKind.PASSWORD),
     ):
         for start, end in places:
             if not is_public(text[start:end]):
                 yield SecretSpan(start, end, kind)
     # base64 whose decoded text contains a secret
-    yield from encoded(text, long_runs)
+    yield from secrets_in_base64(text, long_runs)
 
 
 def _in_escaped_text(text: str, search: Callable[[str], Iterator[SecretSpan]] = _candidates) -> Iterator[SecretSpan]:
@@ -342,7 +342,7 @@ def _escaped_character(escape: re.Match[str]) -> str:
     return character if character.isprintable() and not character.isspace() else _UNPRINTABLE
 
 
-def encoded(text: str, long_runs: Iterable[bytes]) -> Iterator[SecretSpan]:
+def secrets_in_base64(text: str, long_runs: Iterable[bytes]) -> Iterator[SecretSpan]:
     """Yield each whole run of base64 whose decoded text contains a secret. ``long_runs`` is the result of ``runs``."""
     # each distinct run is decoded once: a report repeats an account's key for each of its streams
     kind_by_run: dict[str, SecretKind] = {}

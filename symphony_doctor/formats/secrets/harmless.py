@@ -62,15 +62,15 @@ class Shape(Enum):
     """Free text: names, subjects, a line of prose."""
 
 
-class Block(Struct, frozen=True):
+class SettingGroup(Struct, frozen=True):
     """A group of settings, with the rules for the `known` ones by lower-case name.
 
     `each` is the rule for user-chosen keys, such as account names. `plain` is the shape of a single value that is
     written instead of the group.
     """
 
-    known: Mapping[str, Shape | Block]
-    each: Shape | Block | None = None
+    known: Mapping[str, Shape | SettingGroup]
+    each: Shape | SettingGroup | None = None
     plain: Shape | None = None
 
     def inside(self, key: str) -> Rule:
@@ -78,11 +78,11 @@ class Block(Struct, frozen=True):
         return self.known.get(key.lower(), self.each)
 
 
-Rule: TypeAlias = "Shape | Block | None"
+Rule: TypeAlias = "Shape | SettingGroup | None"
 """The allowlist rule for a setting or a group; `None` if it is not listed."""
 
 
-def every(shape: Shape | Block, names: str) -> dict[str, Shape | Block]:
+def every(shape: Shape | SettingGroup, names: str) -> dict[str, Shape | SettingGroup]:
     """Give one shape to the keys in ``names``, which spaces separate."""
     return dict.fromkeys(names.split(), shape)
 
@@ -118,7 +118,7 @@ def shown(rule: Rule, text: str, fingerprint: Fingerprint, *, names: tuple[str, 
     if not text or secret_values.is_public(text):
         return text, False
     # a rule for a block of settings can allow one shape for a single value in place of the block
-    shape = rule.plain if isinstance(rule, Block) else rule
+    shape = rule.plain if isinstance(rule, SettingGroup) else rule
     if shape is None or not _pattern(shape).fullmatch(text):
         return masked(text, fingerprint, names), True
     return _shown_in_shape(shape, text, fingerprint)

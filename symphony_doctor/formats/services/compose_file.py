@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, TypeAlias
 from msgspec import Struct
 from msgspec.structs import replace
 
-from symphony_doctor.formats.position import FormatError, Position
+from symphony_doctor.formats.position import FilePosition, FormatError
 from symphony_doctor.formats.services.interpolation import interpolate, templates_of, values_of, with_values
 from symphony_doctor.formats.services.systemd_unit import split
 
@@ -61,7 +61,7 @@ class EnvFile(Struct, frozen=True):
     is_raw: bool = False
 
 
-class Service(Struct, frozen=True):
+class ComposeService(Struct, frozen=True):
     """A service. ``words`` is its command, and ``values`` are the values of its environment.
 
     ``ports`` are (container port, host, published port). ``environment`` is not interpolated. ``exposed`` are the
@@ -97,7 +97,7 @@ class Project(Struct, frozen=True):
     """
 
     name: str | None
-    services: tuple[Service, ...]
+    services: tuple[ComposeService, ...]
     volumes: Mapping[str, Volume]
     is_whole: bool
 
@@ -139,7 +139,7 @@ def parse(
     except (ValueError, AttributeError, TypeError, ArithmeticError, RecursionError) as error:
         # only a plain ValueError has a message for users; the others come from a value of an unexpected type
         reason = str(error) if type(error) is ValueError else "an unexpected structure"
-        raise FormatError(Position(where, 1, 1), "a compose file", reason) from None
+        raise FormatError(FilePosition(where, 1, 1), "a compose file", reason) from None
 
 
 def _load(content: bytes, where: str) -> dict[str, Any]:
@@ -151,7 +151,7 @@ def _load(content: bytes, where: str) -> dict[str, Any]:
         document = yaml.load(content, loader)  # noqa: S506 - a loader that is safe
     except yaml.MarkedYAMLError as error:
         mark = error.problem_mark
-        place = Position(where, mark.line + 1, mark.column + 1) if mark is not None else Position(where, 1, 1)
+        place = FilePosition(where, mark.line + 1, mark.column + 1) if mark is not None else FilePosition(where, 1, 1)
         problem = error.problem or "something else"
         # such an error would quote a password that begins with *, & or !
         if any(word in problem for word in ("alias", "anchor", "tag", "directive")):
@@ -159,9 +159,9 @@ def _load(content: bytes, where: str) -> dict[str, Any]:
         raise FormatError(place, "YAML", problem) from None
     except (yaml.YAMLError, RecursionError, ValueError, LookupError, AttributeError, TypeError, ArithmeticError):
         # a value that does not fit its tag, such as `!!int x`, can raise any of these
-        raise FormatError(Position(where, 1, 1), "YAML", "something else") from None
+        raise FormatError(FilePosition(where, 1, 1), "YAML", "something else") from None
     if not isinstance(document, dict):
-        raise FormatError(Position(where, 1, 1), "a compose file with services", "a different structure")
+        raise FormatError(FilePosition(where, 1, 1), "a compose file with services", "a different structure")
     return document
 
 
@@ -525,7 +525,9 @@ def _source_files(document: dict[str, Any], expand: _Expand) -> dict[str, str]:
     }
 
 
-def _services(definitions: dict[str, Any], expand: _Expand, source_files: Mapping[str, str]) -> tuple[Service, ...]:
+def _services(
+    definitions: dict[str, Any], expand: _Expand, source_files: Mapping[str, str]
+) -> tuple[ComposeService, ...]:
     """Convert the services of a project, with the host names and the mounts that they get from each other."""
     # YAML aliases can expand a small file to a huge structure
     if _count_values(definitions, {}) > _MAX_VALUES:
@@ -542,13 +544,15 @@ def _services(definitions: dict[str, Any], expand: _Expand, source_files: Mappin
     )
 
 
-def _with_extra_names(service: Service, extra_hosts: list[tuple[str, str]]) -> Service:
+def _with_extra_names(service: ComposeService, extra_hosts: list[tuple[str, str]]) -> ComposeService:
     """Add to the names of a service each host that an entry of /etc/hosts points to the service's address."""
     further_names = {host for host, address in extra_hosts if address in service.names}
     return replace(service, names=service.names | further_names)
 
 
-def _with_volumes_from(services: Mapping[str, Service], service: Service, volumes_from: object) -> Service:
+def _with_volumes_from(
+    services: Mapping[str, ComposeService], service: ComposeService, volumes_from: object
+) -> ComposeService:
     """Return a service with the mounts of the services in its ``volumes_from``. Its own mounts take precedence."""
     if not _as_list(volumes_from):
         return service
@@ -593,12 +597,12 @@ def _source_mounts(service: Mapping[str, Any], expand: _Expand, source_files: Ma
                 yield Mount(source, PurePosixPath(default_folder) / (target or name), is_volume=False)
 
 
-def _service(name: str, service: Mapping[str, Any], expand: _Expand, source_files: Mapping[str, str]) -> Service:
+def _service(name: str, service: Mapping[str, Any], expand: _Expand, source_files: Mapping[str, str]) -> ComposeService:
     """Convert the YAML of one service. ``source_files`` are the paths of the project's configs and secrets."""
     environment_values = (_as_mapping(service.get("environment")) or {}).values()
     command = _command(service, expand)
     mounts = _mounts(service, expand, source_files)
-    return Service(
+    return ComposeService(
         name=name,
         image=expand(service.get("image")),
         mounts=mounts,

@@ -43,7 +43,7 @@ class ApiObject(Struct, rename="camel", frozen=True):
     """An object of the API: keys that are not named here are skipped."""
 
 
-class Owner(ApiObject, frozen=True):
+class OwnerReference(ApiObject, frozen=True):
     """An owner reference."""
 
     kind: str
@@ -58,7 +58,7 @@ class Metadata(ApiObject, frozen=True):
     uid: str = ""
     labels: dict[str, str] = field(default_factory=dict)
     annotations: dict[str, str] = field(default_factory=dict)
-    owner_references: tuple[Owner, ...] = ()
+    owner_references: tuple[OwnerReference, ...] = ()
     creation_timestamp: str | None = None
     deletion_timestamp: str | None = None
 
@@ -101,7 +101,7 @@ ReadValues = Callable[[str, str], Mapping[str, str]]
 """Returns the values of a ``configMap`` or a ``secret`` by its kind and name; none if it cannot be read."""
 
 
-class Variable(ApiObject, frozen=True):
+class ContainerVariable(ApiObject, frozen=True):
     """An environment variable; without a ``value`` it is a field of the pod, or from another object."""
 
     name: str
@@ -158,7 +158,7 @@ class ContainerSpec(ApiObject, frozen=True):
     command: tuple[str, ...] = ()
     args: tuple[str, ...] = ()
     working_dir: str = ""
-    env: tuple[Variable, ...] = ()
+    env: tuple[ContainerVariable, ...] = ()
     ports: tuple[ContainerPort, ...] = ()
     volume_mounts: tuple[VolumeMount, ...] = ()
     env_from: tuple[_VariablesSource, ...] = ()
@@ -251,7 +251,7 @@ class PodStatus(ApiObject, frozen=True):
         return next((condition for condition in self.conditions if condition.type == "Ready"), _Condition())
 
     @property
-    def obstacle(self) -> str:
+    def blocker(self) -> str:
         """Return why no container is started, as ``kubectl get pods`` names it."""
         init_reasons = (status.state.waiting.reason for status in self.init_container_statuses if status.state.waiting)
         for reason in init_reasons:
@@ -301,7 +301,9 @@ class PodObject(ApiObject, frozen=True):
                 environment[variable.name] = value
         return environment
 
-    def _value_of(self, variable: Variable, earlier_variables: Mapping[str, str], read: ReadValues) -> str | None:
+    def _value_of(
+        self, variable: ContainerVariable, earlier_variables: Mapping[str, str], read: ReadValues
+    ) -> str | None:
         """Return the value of an entry of ``env``; ``None`` if it is unknown.
 
         It is a key of a ConfigMap or a Secret, a field of the pod, or a text that can refer to earlier variables.
@@ -440,7 +442,7 @@ class PodObject(ApiObject, frozen=True):
 
     def _waiting_reason(self, status: ContainerStatus) -> str:
         """Return why a container does not run, such as ``CrashLoopBackOff``; empty if it runs or is being created."""
-        if status.state.running is None and (reason_of_pod := self.status.obstacle):
+        if status.state.running is None and (reason_of_pod := self.status.blocker):
             return reason_of_pod
         # between two restarts, the kubelet reports the container as terminated for a while
         halted = status.state.waiting or status.state.terminated

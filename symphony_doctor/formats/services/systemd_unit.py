@@ -29,7 +29,7 @@ _ASSIGNMENT = lazy_pattern(r"\w+=")
 _SERVICE_IN_CGROUP = lazy_pattern(r"/(\w[\w:.@\\-]*)\.service(?=/|$)")
 
 
-class Unit(Struct, frozen=True):
+class UnitFile(Struct, frozen=True):
     """The values of each key in [Service]. An empty assignment resets the key, as in systemd."""
 
     settings: Mapping[str, tuple[str, ...]]
@@ -47,7 +47,7 @@ class Unit(Struct, frozen=True):
         return words
 
 
-def parse(texts: Iterable[str]) -> Unit:
+def parse(texts: Iterable[str]) -> UnitFile:
     """Return the settings in [Service] of a unit file and its drop-ins, which come after it in ``texts``.
 
     As in systemd, each assignment adds a value, an empty one resets the key, and an invalid line is ignored.
@@ -67,7 +67,7 @@ def parse(texts: Iterable[str]) -> Unit:
                 values.append(value.strip())
             else:
                 values.clear()
-    return Unit({key: tuple(values) for key, values in settings.items()})
+    return UnitFile({key: tuple(values) for key, values in settings.items()})
 
 
 def _lines(text: str) -> Iterable[str]:
@@ -110,6 +110,6 @@ def unit_in_cgroup(lines: Iterable[str]) -> str:
     return ""
 
 
-def specified(text: str, specifiers: Mapping[str, str]) -> str:
+def replace_specifiers(text: str, specifiers: Mapping[str, str]) -> str:
     """Replace specifiers such as ``%i``; one that is not known stays as it is."""
     return _SPECIFIER.sub(lambda match: specifiers.get(match[1], match[0]), text)

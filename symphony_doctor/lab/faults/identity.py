@@ -9,11 +9,11 @@ import shutil
 from msgspec.structs import replace
 
 from symphony_doctor.formats.nats import jwt as jwts
-from symphony_doctor.formats.nats.nkey import Kind, create_seed
+from symphony_doctor.formats.nats.nkey import NkeyKind, create_seed
 from symphony_doctor.lab import layout, sample_data
 from symphony_doctor.lab.faults import common
 from symphony_doctor.lab.faults.common import MadeFault
-from symphony_doctor.lab.identity import Identity, create_identity, credentials, sign_all, sign_symphony
+from symphony_doctor.lab.identity import LabIdentity, create_identity, credentials, sign_all, sign_symphony
 from symphony_doctor.lab.servers import LabServers
 
 _DAY = 86400
@@ -64,8 +64,8 @@ async def wizard_showing(lab: LabServers, name: str) -> MadeFault:
 
 async def operator_differs(lab: LabServers, name: str) -> MadeFault:
     """Give one node a different operator with the same accounts."""
-    seed = create_seed(Kind.OPERATOR)
-    signing_seed = create_seed(Kind.OPERATOR)
+    seed = create_seed(NkeyKind.OPERATOR)
+    signing_seed = create_seed(NkeyKind.OPERATOR)
     changed = sign_all(replace(lab.keys.identity, operator_seed=seed, operator_signing_seed=signing_seed))
     await _restart_as(lab, name, changed)
     return MadeFault(f"{name} trusts a different operator", nodes=(name,))
@@ -74,7 +74,7 @@ async def operator_differs(lab: LabServers, name: str) -> MadeFault:
 async def system_account_differs(lab: LabServers, name: str) -> MadeFault:
     """Give one node a different system account."""
     identity = lab.keys.identity
-    changed = sign_all(replace(identity, system=replace(identity.system, seed=create_seed(Kind.ACCOUNT))))
+    changed = sign_all(replace(identity, system=replace(identity.system, seed=create_seed(NkeyKind.ACCOUNT))))
     await _restart_as(lab, name, replace(changed, symphony=identity.symphony))
     return MadeFault(f"{name} has a different system account", nodes=(name,), account=identity.system.key)
 
@@ -98,14 +98,14 @@ def _erase_data(lab: LabServers, name: str) -> None:
         (directory / folder).mkdir(mode=0o700)
 
 
-def _write_identity(lab: LabServers, name: str, identity: Identity) -> None:
+def _write_identity(lab: LabServers, name: str, identity: LabIdentity) -> None:
     node = lab.node(name)
     layout.write_node(node.directory, node, common.addresses(lab), identity, tls=lab.state.tls)
     for kind, account in (("system", identity.system), ("symphony", identity.symphony)):
         layout.write_private(lab.credentials_of(f"{kind}-{name}"), credentials(account, kind))
 
 
-async def _restart_as(lab: LabServers, name: str, identity: Identity) -> None:
+async def _restart_as(lab: LabServers, name: str, identity: LabIdentity) -> None:
     await lab.stop_node(name)
     _write_identity(lab, name, identity)
     await lab.start_node(name)

@@ -11,7 +11,7 @@ from symphony_doctor.lab.faults.common import MadeFault
 from symphony_doctor.lab.identity import create_identity
 from symphony_doctor.lab.ports import HOST, Reservation
 from symphony_doctor.lab.servers import LabServers
-from symphony_doctor.lab.state import NodeState
+from symphony_doctor.lab.state import LabNodeState
 
 # The server moves here, so that a relay can take its port: same port, still loopback.
 _BEHIND_RELAY = "127.0.0.2"
@@ -90,7 +90,7 @@ def _start_other_cluster(lab: LabServers, host: str) -> tuple[layout.NodeAddress
     for node in nodes:
         directory = lab.root / "other-cluster" / node.name
         layout.write_node(directory, node, nodes, identity)
-        lab.state.helpers.append(startup.start_server(lab.root, lab.state, NodeState(node), directory))
+        lab.state.helpers.append(startup.start_server(lab.root, lab.state, LabNodeState(node), directory))
     lab.save()
     return nodes
 

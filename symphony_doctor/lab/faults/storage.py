@@ -11,7 +11,7 @@ from pathlib import Path
 from nats.aio.client import Client
 
 from symphony_doctor.lab import buckets, control, layout, sample_data
-from symphony_doctor.lab.attempts import tell_attempt
+from symphony_doctor.lab.attempts import log_failed_attempt
 from symphony_doctor.lab.errors import LabError
 from symphony_doctor.lab.faults import common
 from symphony_doctor.lab.faults.common import MadeFault
@@ -144,7 +144,7 @@ async def replica_diverged(lab: LabServers, name: str, *, meta: str = "restored"
                 text = f"{bucket} has messages on {name} that the other nodes never had"
                 return MadeFault(text, nodes=(name,), account=owner.key, stream=bucket)
             if attempt < _MAX_ATTEMPTS:
-                tell_attempt(attempt, f"the servers have synchronised {bucket}")
+                log_failed_attempt(attempt, f"the servers have synchronised {bucket}")
                 await common.stop_all(lab, common.names(lab))
                 for node in common.names(lab):
                     _restore(lab, node)

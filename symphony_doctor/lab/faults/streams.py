@@ -9,7 +9,7 @@ import signal
 from datetime import UTC, datetime
 
 from symphony_doctor.lab import buckets, control, layout, leadership, mirrors, sample_data
-from symphony_doctor.lab.attempts import tell_attempt
+from symphony_doctor.lab.attempts import log_failed_attempt
 from symphony_doctor.lab.errors import LabError
 from symphony_doctor.lab.faults import common
 from symphony_doctor.lab.faults.common import MadeFault
@@ -80,7 +80,7 @@ async def absent_replica(lab: LabServers, name: str) -> MadeFault:
         if _NEW_BUCKET not in streams[name].get(owner.key, {}):
             break  # the replica is missing, as intended
         # A busy server can ask again once the account is known: then nothing is missing
-        tell_attempt(attempt, f"{name} has started its replica of {_NEW_BUCKET}")
+        log_failed_attempt(attempt, f"{name} has started its replica of {_NEW_BUCKET}")
         async with lab.client(owner.name) as client:
             await buckets.request(client, f"STREAM.DELETE.{_NEW_BUCKET}")
     else:

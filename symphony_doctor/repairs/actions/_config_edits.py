@@ -15,7 +15,7 @@ from symphony_doctor.formats.nats import edit as nats_edit
 from symphony_doctor.formats.nats.addresses import route_address
 from symphony_doctor.formats.nats.config.option_kinds import RESOLVER, TOP, block_of, scalar
 from symphony_doctor.formats.position import FormatError
-from symphony_doctor.model.action import ActionIO, RepairRefused, Step
+from symphony_doctor.model.action import ActionIO, ActionStep, RepairRefused
 from symphony_doctor.model.command import SettingChange
 from symphony_doctor.model.edits import IDENTITY
 from symphony_doctor.sources.remote.host import split_location
@@ -61,7 +61,7 @@ class _FileCache(dict[str, bytes | None]):
         raise _UnreadFileError(location)
 
 
-async def read_and_edit(step: Step, action_io: ActionIO, source: bytes | None = None) -> tuple[bytes, bytes]:
+async def read_and_edit(step: ActionStep, action_io: ActionIO, source: bytes | None = None) -> tuple[bytes, bytes]:
     """Return the content of the step's file before and after the edit. Nothing is written.
 
     ``source`` is the content of the file that the step copies from, if that is not on a node.
@@ -75,7 +75,7 @@ async def read_and_edit(step: Step, action_io: ActionIO, source: bytes | None = 
             files[unread.location] = await action_io.read(unread.location)
 
 
-def _edit_cached(step: Step, files: _FileCache) -> tuple[bytes, bytes]:
+def _edit_cached(step: ActionStep, files: _FileCache) -> tuple[bytes, bytes]:
     """Return the old and the new content of a step's file. Raises ``_UnreadFileError`` if ``files`` lacks a file."""
     path = step["path"]
     content = files[path]
@@ -124,7 +124,7 @@ def typed_value(key: str, value: str) -> nats_config.Value | None:
     spellings = []
     if UNQUOTED_VALUE.fullmatch(value):
         spellings.append(value)
-    spellings.append(nats_edit.spelled(value))
+    spellings.append(nats_edit.format_config_string(value))
     for spelling in spellings:
         with suppress(FormatError, UnicodeError):
             config = _parse(f"value: {spelling}\n".encode(), NATS_CONFIG, _FileCache())
@@ -134,7 +134,7 @@ def typed_value(key: str, value: str) -> nats_config.Value | None:
     return None
 
 
-def _take_identity(step: Step, content: bytes, files: _FileCache) -> bytes:
+def _take_identity(step: ActionStep, content: bytes, files: _FileCache) -> bytes:
     """Return the new content of a configuration file that gets the identity of the file ``step["from"]``.
 
     A nats.config gets only the identity keys of that source. A symphony.config becomes a copy of the source, except
@@ -155,7 +155,7 @@ def _take_identity(step: Step, content: bytes, files: _FileCache) -> bytes:
     return json_edit.replace_value(source, step["from"], UI_PORT, ui_port, adds=True)
 
 
-def _edit_symphony_config(step: Step, content: bytes, files: _FileCache) -> bytes:
+def _edit_symphony_config(step: ActionStep, content: bytes, files: _FileCache) -> bytes:
     """Return a symphony.config in which the key of a step is set, copied from another file, or removed."""
     keys = tuple(json.loads(step["key"]))
     new_json = None  # removes the key
@@ -169,7 +169,7 @@ def _edit_symphony_config(step: Step, content: bytes, files: _FileCache) -> byte
     return json_edit.replace_value(content, step["path"], keys, new_json, adds=True)
 
 
-def _edit_nats_config(step: Step, content: bytes, files: _FileCache) -> bytes:
+def _edit_nats_config(step: ActionStep, content: bytes, files: _FileCache) -> bytes:
     """Return a nats.config with the edit of a step, whose value comes from another node or from the step itself."""
     if step["operation"] in COPY_OPERATIONS:
         return _copy_setting(step, step["key"], content, files)
@@ -272,7 +272,7 @@ def _verify_edit(old: nats_config.Map, new: nats_config.Map, keys: tuple[str, ..
             raise nats_edit.EditError(f"the server would refuse the result: {problem.message}")
 
 
-def _copy_setting(step: Step, key: str, content: bytes, files: _FileCache) -> bytes:
+def _copy_setting(step: ActionStep, key: str, content: bytes, files: _FileCache) -> bytes:
     """Copy a key from another node's nats.config, or remove it if that lacks it. Return the verified result.
 
     The operation ``log-in`` copies only the user and password in the route URLs.

@@ -7,14 +7,14 @@ from collections.abc import Iterable, Sequence
 
 from symphony_doctor.model.action import ActionIO
 from symphony_doctor.model.cluster import Node
-from symphony_doctor.model.steps import Aside, CopyFiles, MakeDirectory, Move, MoveTorn, Restart, Start, Stop
+from symphony_doctor.model.steps import BackupLocation, CopyFiles, MakeDirectory, Move, MoveTorn, Restart, Start, Stop
 from symphony_doctor.operations import copy_marker
-from symphony_doctor.operations.copy_marker import Marker
-from symphony_doctor.repairs.actions._procedure_steps import Executable, changed_node, path_as_text, shell_of_node
+from symphony_doctor.operations.copy_marker import CopyMarker
+from symphony_doctor.repairs.actions._procedure_steps import ExecutableStep, changed_node, path_as_text, shell_of_node
 from symphony_doctor.safety.node_store import has_vanished_store
 
 
-async def plan_markers(steps: Sequence[Executable], action_io: ActionIO) -> tuple[Marker, ...]:
+async def plan_markers(steps: Sequence[ExecutableStep], action_io: ActionIO) -> tuple[CopyMarker, ...]:
     """Return a marker, not yet written, for each node to which the steps copy the whole store of another node.
 
     The marker is a file that keeps the doctor from starting the node until its copy is complete. If the node afterwards
@@ -33,9 +33,9 @@ async def plan_markers(steps: Sequence[Executable], action_io: ActionIO) -> tupl
     return tuple(markers)
 
 
-def _backups_to_restore_from(copies: Iterable[CopyFiles]) -> dict[str, Aside]:
+def _backups_to_restore_from(copies: Iterable[CopyFiles]) -> dict[str, BackupLocation]:
     """Return, by node, the backup of its former store_dir from which a step copies single streams back to it."""
-    return {copy.to: copy.path for copy in copies if copy.members and isinstance(copy.path, Aside)}
+    return {copy.to: copy.path for copy in copies if copy.members and isinstance(copy.path, BackupLocation)}
 
 
 def _copies_store_to_other_node(copy: CopyFiles) -> bool:
@@ -44,7 +44,7 @@ def _copies_store_to_other_node(copy: CopyFiles) -> bool:
     return is_whole_store and copy.node != copy.to
 
 
-def first_change_index(steps: Sequence[Executable], node: Node | None) -> int | None:
+def first_change_index(steps: Sequence[ExecutableStep], node: Node | None) -> int | None:
     """Return the index of the step before which a node must get its marker; ``None`` if there is none.
 
     That is the first step that creates, moves or copies a directory. If the node's store has vanished, it can already
@@ -58,19 +58,19 @@ def first_change_index(steps: Sequence[Executable], node: Node | None) -> int | 
     return None
 
 
-def last_change_index(steps: Sequence[Executable], name: str) -> int:
+def last_change_index(steps: Sequence[ExecutableStep], name: str) -> int:
     """Return the index of the step after which a node loses its marker: its last step other than a start."""
     own_steps = [index for index, step in enumerate(steps) if changed_node(step) == name]
     return max(index for index in own_steps if not isinstance(steps[index], Start | Restart))
 
 
-async def write_markers(markers: Iterable[Marker], action_io: ActionIO) -> None:
+async def write_markers(markers: Iterable[CopyMarker], action_io: ActionIO) -> None:
     """Write each marker on its node."""
     for marker in markers:
         await copy_marker.write(shell_of_node(action_io, marker.node), marker)
 
 
-async def remove_markers(markers: Iterable[Marker], action_io: ActionIO) -> None:
+async def remove_markers(markers: Iterable[CopyMarker], action_io: ActionIO) -> None:
     """Remove each marker from its node."""
     for marker in markers:
         await copy_marker.remove(shell_of_node(action_io, marker.node), marker)

@@ -10,16 +10,16 @@ from symphony_doctor.model.action import ActionIO, RepairRefused
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.restore_points import PARTIAL_SUFFIX
-from symphony_doctor.model.steps import Aside, CopyFiles, Move, MoveTorn
-from symphony_doctor.operations.places import Place, locate, size_of
-from symphony_doctor.repairs.actions._procedure_steps import Executable, path_as_text, shell_of_node
+from symphony_doctor.model.steps import BackupLocation, CopyFiles, Move, MoveTorn
+from symphony_doctor.operations.places import PathLocation, locate, size_of
+from symphony_doctor.repairs.actions._procedure_steps import ExecutableStep, path_as_text, shell_of_node
 from symphony_doctor.safety.copy_room import lack_of_room, reserved_on
 from symphony_doctor.safety.server_files import versions_in
 from symphony_doctor.steps.file_commands import remains_of
 from symphony_doctor.steps.fixed_directories import INCOMING
 
 
-async def require_feasible(steps: Sequence[Executable], action_io: ActionIO, cluster: Cluster) -> None:
+async def require_feasible(steps: Sequence[ExecutableStep], action_io: ActionIO, cluster: Cluster) -> None:
     """Raise ``RepairRefused``, with a way forward, if the moves and copies of a procedure cannot finish."""
     preflight = _Preflight(action_io, cluster)
     for step in steps:
@@ -37,7 +37,7 @@ async def require_reachable(names: Sequence[str], action_io: ActionIO) -> None:
         await action_io.node(name).run(":", what="reach its files")
 
 
-def require_writable(place: Place, name: str) -> None:
+def require_writable(place: PathLocation, name: str) -> None:
     """Raise ``RepairRefused`` if a path on the node ``name`` cannot be replaced."""
     if place.unsafe_link:
         raise RepairRefused(printable(f"{name}: {place.unsafe_link}"))
@@ -53,7 +53,7 @@ class _Preflight:
     def __init__(self, action_io: ActionIO, cluster: Cluster) -> None:
         self._action_io = action_io
         self._cluster = cluster
-        self._places: dict[tuple[str, str], Place] = {}
+        self._places: dict[tuple[str, str], PathLocation] = {}
         """by node and path"""
         self._users: dict[tuple[str, str], str] = {}
         """the node that uses a directory, by host and real path"""
@@ -118,17 +118,17 @@ class _Preflight:
         yet, so the files are measured at ``target``, where they still are.
         """
         source_node = step.node or ""
-        comes_from_own_backup = isinstance(step.path, Aside) and source_node == step.to
+        comes_from_own_backup = isinstance(step.path, BackupLocation) and source_node == step.to
         measured_path = target if comes_from_own_backup else step.path
         return await self._size(source_node, measured_path, step.members)
 
-    async def locate_writable(self, name: str, path: str | Aside) -> Place:
+    async def locate_writable(self, name: str, path: str | BackupLocation) -> PathLocation:
         """Return the place of a path on a node. Refuse one that cannot be replaced."""
         place = await self._locate(name, path)
         require_writable(place, name)
         return place
 
-    async def _locate(self, name: str, path: str | Aside) -> Place:
+    async def _locate(self, name: str, path: str | BackupLocation) -> PathLocation:
         """Return the place of a path on a node. Refuse one behind a broken link, whose disk may not be mounted."""
         full_path = self._path(name, path)
         if (name, full_path) not in self._places:
@@ -140,13 +140,13 @@ class _Preflight:
             )
         return place
 
-    def _claim(self, name: str, place: Place) -> None:
+    def _claim(self, name: str, place: PathLocation) -> None:
         """Note that a node uses a directory. Refuse one that another node uses too."""
         user = self._users.setdefault((self._host(name), place.real_path), name)
         if user != name:
             raise RepairRefused(f"{user} and {name} both use {place.real_path}. Give each node its own directory")
 
-    def _reserve(self, name: str, place: Place, size: int, reserved_bytes: int = 0) -> None:
+    def _reserve(self, name: str, place: PathLocation, size: int, reserved_bytes: int = 0) -> None:
         """Count ``size`` new bytes against the free space of a ``place`` on the node ``name``, after the earlier steps.
 
         Raises ``RepairRefused`` if too little would remain for the node's server. ``reserved_bytes`` is the storage
@@ -170,13 +170,13 @@ class _Preflight:
             raise RepairRefused(f"first make room for {place.real_path} on {name}: {shortage}")
         self._bytes_on_disk[disk] += size
 
-    async def _size(self, name: str, path: str | Aside, members: Sequence[str] = ()) -> int:
+    async def _size(self, name: str, path: str | BackupLocation, members: Sequence[str] = ()) -> int:
         """Return the bytes of a path on a node, or only of some ``members`` below it."""
         full_path = self._path(name, path)
         paths = [f"{full_path}/{member}" for member in members] or [full_path]
         return await size_of(shell_of_node(self._action_io, name), *paths)
 
-    def _path(self, name: str, path: str | Aside) -> str:
+    def _path(self, name: str, path: str | BackupLocation) -> str:
         return self._action_io.node(name).path(path_as_text(path, self._action_io.mark))
 
     def _host(self, name: str) -> str:

@@ -20,7 +20,7 @@ from symphony_doctor.model.action import (
 )
 from symphony_doctor.model.plan import UNNUMBERED
 from symphony_doctor.model.steps import (
-    Aside,
+    BackupLocation,
     ChangeOwner,
     CopyConfiguration,
     CopyFiles,
@@ -40,9 +40,9 @@ from symphony_doctor.operations import files as node_files
 from symphony_doctor.operations.owners import change_owner
 from symphony_doctor.operations.shell import NodeShell
 from symphony_doctor.repairs.actions._config_edits import edited
-from symphony_doctor.steps.file_commands import EVERY_ENTRY, kept_by_copy, may_replace
+from symphony_doctor.steps.file_commands import EVERY_ENTRY, backup_path_of_copy, may_replace
 
-Executable: TypeAlias = (
+ExecutableStep: TypeAlias = (
     Stop | Start | Restart | Move | MoveAside | MakeDirectory | CopyFiles | CopyConfiguration | Edit | Wait | Pause
     | DeriveConfiguration | MoveTorn | ChangeOwner
 )  # fmt: skip
@@ -51,7 +51,7 @@ Contents: TypeAlias = Mapping[str, bytes | node_files.FileCopy]
 """The files that a step writes, by path."""
 
 
-class Replaced(Struct, frozen=True):
+class ReplacedPath(Struct, frozen=True):
     """A ``path`` that a procedure replaces, and its backup ``kept``. With ``is_new``, the path did not exist."""
 
     node: str
@@ -60,19 +60,19 @@ class Replaced(Struct, frozen=True):
     is_new: bool = False
 
 
-def path_as_text(path: str | Aside, step_id: str = UNNUMBERED) -> str:
-    """Return a path as text. The name of a backup (``Aside``) includes the id of the step that makes it."""
-    return path.marked(step_id) if isinstance(path, Aside) else path
+def path_as_text(path: str | BackupLocation, step_id: str = UNNUMBERED) -> str:
+    """Return a path as text. The name of a backup (``BackupLocation``) includes the id of the step that makes it."""
+    return path.marked(step_id) if isinstance(path, BackupLocation) else path
 
 
-def changed_node(step: Executable) -> str:
+def changed_node(step: ExecutableStep) -> str:
     """Return the node that a step changes, which for a copy is its target; empty if the step has no node."""
     if isinstance(step, CopyFiles):
         return step.to
     return step.node or ""
 
 
-async def compose_contents(steps: Sequence[Executable], action_io: ActionIO) -> list[Contents]:
+async def compose_contents(steps: Sequence[ExecutableStep], action_io: ActionIO) -> list[Contents]:
     """Compute the files that each step will write, by path, without writing any. Raises ``RepairRefused``.
 
     Only steps that copy, derive or edit a configuration have files. An edit builds on the result of the earlier steps.
@@ -91,7 +91,7 @@ async def compose_contents(steps: Sequence[Executable], action_io: ActionIO) -> 
 
 
 async def _compose_files(
-    step: Executable,
+    step: ExecutableStep,
     action_io: ActionIO,
     nodes_with_new_identity: frozenset[str],
     latest_contents: Mapping[tuple[str | None, str], bytes],
@@ -140,15 +140,15 @@ async def _edited_file(
 
 
 async def paths_to_replace(
-    steps: Sequence[Executable], files_of_steps: Iterable[Contents], action_io: ActionIO
-) -> tuple[Replaced, ...]:
+    steps: Sequence[ExecutableStep], files_of_steps: Iterable[Contents], action_io: ActionIO
+) -> tuple[ReplacedPath, ...]:
     """Return the paths that a procedure will move, write or copy to, with their backups, for its undo.
 
     ``files_of_steps`` has the files that each step writes, by path. If several steps change one path on a host, the
     first one counts.
     """
     # by host and path
-    replaced: dict[tuple[str, str], Replaced] = {}
+    replaced: dict[tuple[str, str], ReplacedPath] = {}
     for step, files in zip(steps, files_of_steps, strict=True):
         name = changed_node(step)
         if isinstance(step, Move):
@@ -159,11 +159,11 @@ async def paths_to_replace(
             is_recorded = any((node.host, covering) in replaced for covering in _covering_paths(step, path))
             if not is_recorded:
                 is_new = not await node.exists(path)
-                replaced[node.host, path] = Replaced(name, path, kept=backup, is_new=is_new)
+                replaced[node.host, path] = ReplacedPath(name, path, kept=backup, is_new=is_new)
     return tuple(replaced.values())
 
 
-async def _replaced_by_move(step: Move, all_steps: Sequence[Executable], action_io: ActionIO) -> Replaced:
+async def _replaced_by_move(step: Move, all_steps: Sequence[ExecutableStep], action_io: ActionIO) -> ReplacedPath:
     """Return the undo record of a move: the path that is moved away, with the move's target as its backup.
 
     A procedure can create a missing directory only so that its move succeeds. That directory belongs to root, so it
@@ -174,17 +174,17 @@ async def _replaced_by_move(step: Move, all_steps: Sequence[Executable], action_
     path = node.path(step.path)
     is_new = MakeDirectory(step.path, node=name) in all_steps and not await node.exists(path)
     target = node.path(path_as_text(step.target, action_io.mark))
-    return Replaced(name, path, kept=target, is_new=is_new)
+    return ReplacedPath(name, path, kept=target, is_new=is_new)
 
 
-def _backup_paths(step: Executable, files: Contents, action_io: ActionIO) -> Mapping[str, str]:
+def _backup_paths(step: ExecutableStep, files: Contents, action_io: ActionIO) -> Mapping[str, str]:
     """Map each path that a step copies to, or each of the ``files`` that it writes, to the path of its backup."""
     if isinstance(step, CopyFiles):
         return _replaced_by_copy(step, action_io)
     return {path: f"{path}.before-{action_io.mark}" for path in files}
 
 
-def _covering_paths(step: Executable, path: str) -> list[str]:
+def _covering_paths(step: ExecutableStep, path: str) -> list[str]:
     """Return the paths whose undo would also undo what a step writes to ``path``.
 
     That is the path itself. If the step copies single members into a directory, each parent directory counts too.
@@ -199,8 +199,8 @@ def _replaced_by_copy(step: CopyFiles, action_io: ActionIO) -> dict[str, str]:
     node = action_io.node(step.to)
     target = node.path(path_as_text(step.target, action_io.mark))
     if step.members in {(), EVERY_ENTRY}:
-        return {target: kept_by_copy(target, (), action_io.mark)}
-    backup_directory = kept_by_copy(target, step.members, action_io.mark)
+        return {target: backup_path_of_copy(target, (), action_io.mark)}
+    backup_directory = backup_path_of_copy(target, step.members, action_io.mark)
     return {node.path(f"{target}/{member}"): node.path(f"{backup_directory}/{member}") for member in step.members}
 
 
@@ -209,7 +209,7 @@ def shell_of_node(action_io: ActionIO, name: str | None) -> NodeShell:
     return cast("NodeShell", action_io.node(name or ""))
 
 
-async def execute_step(step: Executable, files: Contents, action_io: ActionIO, awaited_node: str = "") -> None:
+async def execute_step(step: ExecutableStep, files: Contents, action_io: ActionIO, awaited_node: str = "") -> None:
     """Execute one typed step of a procedure on its node.
 
     ``files`` are the contents that were composed for a step that writes configuration files. A ``Wait`` step waits
@@ -228,7 +228,7 @@ async def execute_step(step: Executable, files: Contents, action_io: ActionIO, a
             await _control_service(node, step)
         case Move():
             target = node.path(path_as_text(step.target, action_io.mark))
-            await node_files.move(shell, node.path(step.path), target, is_aside=isinstance(step.target, Aside))
+            await node_files.move(shell, node.path(step.path), target, is_moved=isinstance(step.target, BackupLocation))
         case MoveTorn():
             target = node.path(step.target.marked(action_io.mark))
             await node_files.move_existing(shell, node.path(step.store), target, step.parts)
@@ -268,12 +268,12 @@ async def _copy(step: CopyFiles, action_io: ActionIO) -> None:
     receiver = shell_of_node(action_io, step.to)
     path = source.path(path_as_text(step.path, action_io.mark))
     target = receiver.path(path_as_text(step.target, action_io.mark))
-    backup_path = kept_by_copy(target, step.members, action_io.mark) if may_replace(step) else ""
+    backup_path = backup_path_of_copy(target, step.members, action_io.mark) if may_replace(step) else ""
     await node_files.copy(source, path, receiver, target, members=step.members, kept=backup_path)
 
 
 async def restore_paths(
-    replaced: Sequence[Replaced], action_io: ActionIO, *, stop: Iterable[str], start: Iterable[str]
+    replaced: Sequence[ReplacedPath], action_io: ActionIO, *, stop: Iterable[str], start: Iterable[str]
 ) -> None:
     """Stop some nodes, restore the replaced paths in reverse order, and start some nodes.
 

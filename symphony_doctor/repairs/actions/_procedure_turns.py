@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from symphony_doctor.model.steps import Restart, Start, Stop
-from symphony_doctor.repairs.actions._procedure_steps import Executable
+from symphony_doctor.repairs.actions._procedure_steps import ExecutableStep
 
 
-class Turn:
+class ProcedureTurn:
     """The nodes that a procedure has stopped together, and then starts again.
 
     A procedure can have several such turns. The next one begins with a stop after all nodes of this one have
@@ -37,7 +37,7 @@ class Turn:
         """Tell whether no node of this turn has run with new files in an earlier one."""
         return self.finished.isdisjoint(self.nodes)
 
-    def begin(self, step: Executable) -> None:
+    def begin(self, step: ExecutableStep) -> None:
         """Note a step before it runs, so that even a failed start counts as attempted. A stop can begin a new turn."""
         name = step.node or ""
         is_turn_complete = bool(self.started) and set(self.stopped) <= set(self.started)
@@ -52,7 +52,7 @@ class Turn:
         if isinstance(step, Start):
             self.starting = name
 
-    def end(self, step: Executable) -> None:
+    def end(self, step: ExecutableStep) -> None:
         """Note a step that has succeeded."""
         self.starting = ""
         if isinstance(step, Stop):

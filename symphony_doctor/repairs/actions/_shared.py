@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import cast
 
-from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.jetstream.client import JetStreamClient
 from symphony_doctor.model.action import ActionIO, Refusal
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.evidence import Seen
@@ -80,6 +80,6 @@ def missing_parameters(parameters: Mapping[str, str], *names: str) -> str | None
     return f"the remedy does not contain {' and '.join(lacking)}" if lacking else None
 
 
-def client_of(action_io: ActionIO) -> JetStream:
+def client_of(action_io: ActionIO) -> JetStreamClient:
     """Return the typed client of a step. It is not a part of the API for plugins."""
     return cast("ActionRequests", action_io).client

@@ -7,8 +7,8 @@ from collections.abc import Mapping
 from msgspec.structs import replace
 
 from symphony_doctor.formats.nats.api_responses import StreamInfo
-from symphony_doctor.jetstream.connection import RESPONSE
-from symphony_doctor.model.action import PROVISIONAL, Access, ActionIO, Refusal, RepairRefused, Step
+from symphony_doctor.jetstream.connection import RESPONSE_TIMEOUT_SECONDS
+from symphony_doctor.model.action import PROVISIONAL, Access, ActionIO, ActionStep, Refusal, RepairRefused
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.finding import Risk
@@ -53,7 +53,7 @@ def _was_leader_asked(stream: Stream, cluster: Cluster) -> bool:
     return all(isinstance(node.jetstream, Seen) for node in running_nodes(cluster))
 
 
-def stream_step(action: str, stream: Stream, cluster: Cluster, title: str) -> Step:
+def stream_step(action: str, stream: Stream, cluster: Cluster, title: str) -> ActionStep:
     """Return a safe step that may read and update a stream, for the caller to complete.
 
     Without a report of the stream's leader, the step is provisional: it must be planned again before it is applied.
@@ -62,7 +62,7 @@ def stream_step(action: str, stream: Stream, cluster: Cluster, title: str) -> St
     parameters = [("account", stream.account), ("stream", stream.name)]
     if not stream.by_leader:
         parameters.append(PROVISIONAL)
-    return Step(
+    return ActionStep(
         action=action,
         parameters=tuple(parameters),
         title=title,
@@ -73,8 +73,8 @@ def stream_step(action: str, stream: Stream, cluster: Cluster, title: str) -> St
     )
 
 
-async def stream_info(step: Step, action_io: ActionIO) -> StreamInfo:
+async def stream_info(step: ActionStep, action_io: ActionIO) -> StreamInfo:
     """Ask the leader for the stream of a step. Raises ``RepairRefused`` if the step was planned without its state."""
     if step.is_provisional:
         raise RepairRefused(f"the state of stream {step['stream']} was not read. Use --system-key, or --creds")
-    return await client_of(action_io).stream(step["stream"], patience=RESPONSE)
+    return await client_of(action_io).stream(step["stream"], patience=RESPONSE_TIMEOUT_SECONDS)

@@ -11,7 +11,7 @@ from symphony_doctor.formats.nats.jwt_change import JwtChangeError, claims_of, o
 from symphony_doctor.formats.nats.seeds import seeds_in
 from symphony_doctor.jetstream.account_edit import editing
 from symphony_doctor.jetstream.resolvers import DELETE, LOOKUP, SUBJECTS, look_up, read_copies
-from symphony_doctor.model.action import Access, Action, ActionIO, Refusal, RepairFailed, RepairRefused, Step
+from symphony_doctor.model.action import Access, Action, ActionIO, ActionStep, Refusal, RepairFailed, RepairRefused
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.finding import Risk
@@ -24,7 +24,7 @@ from symphony_doctor.repairs.actions._shared import NOT_ALL_UP, account_label, c
 _PURGE = "$JS.API.ACCOUNT.PURGE.{}"
 
 
-def _plan_reissue(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
+def _plan_reissue(parameters: Mapping[str, str], cluster: Cluster) -> tuple[ActionStep, ...] | Refusal:
     """Plan a step for each of the ``accounts`` that signs its unchanged JWT with a key that the operator lists.
 
     The servers refuse a JWT from any other key. All nodes must have the same JWT, and must restart afterwards.
@@ -39,7 +39,7 @@ def _plan_reissue(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step
             return Refusal(
                 f"the nodes do not have one intact JWT of {account_label(cluster, account)}. Reissue it by hand"
             )
-        step = Step(
+        step = ActionStep(
             action="account.reissue",
             parameters=(
                 ("account", account),
@@ -72,7 +72,7 @@ def _servers_parameter(cluster: Cluster) -> tuple[str, str]:
     return "servers", str(len(cluster.nodes))
 
 
-async def _reissue(step: Step, action_io: ActionIO) -> str:
+async def _reissue(step: ActionStep, action_io: ActionIO) -> str:
     """Sign the unchanged claims of an account with a key of the operator, back up the old JWT, and push the new one."""
     async with editing(client_of(action_io), step["account"]) as edit:
         resolver_jwts = await edit.read()
@@ -82,7 +82,7 @@ async def _reissue(step: Step, action_io: ActionIO) -> str:
             raise RepairRefused("the cluster changed since the plan: the account has another JWT")
         old_jwt = decode(texts.pop())
         symphony_config = await action_io.read(step["from"]) or b""
-        seeds = seeds_in(symphony_config, nkey.Kind.OPERATOR)
+        seeds = seeds_in(symphony_config, nkey.NkeyKind.OPERATOR)
         try:
             resolver_jwts.require_all(int(step["servers"]))
             claims = claims_of(old_jwt)
@@ -95,13 +95,13 @@ async def _reissue(step: Step, action_io: ActionIO) -> str:
     return f"all resolvers have the JWT, signed by {new_jwt.issuer}"
 
 
-def _plan_delete(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
+def _plan_delete(parameters: Mapping[str, str], cluster: Cluster) -> tuple[ActionStep, ...] | Refusal:
     """Plan the deletion of an account on all resolvers. The user must confirm it with the account's key."""
     seed_file = operator_seed_file(cluster)
     if isinstance(seed_file, Refusal):
         return seed_file
     account = parameters.get("account", "")
-    step = Step(
+    step = ActionStep(
         action="account.delete",
         parameters=(("account", account), ("from", seed_file), _servers_parameter(cluster)),
         title=f"Delete {account_label(cluster, account)} on all nodes",
@@ -114,11 +114,11 @@ def _plan_delete(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step,
     return (step,)
 
 
-async def _delete(step: Step, action_io: ActionIO) -> str:
+async def _delete(step: ActionStep, action_io: ActionIO) -> str:
     """Back up the JWT of an account, and send all resolvers a deletion request that the operator has signed."""
     resolver_jwts = await read_copies(client_of(action_io), step["account"])
     symphony_config = await action_io.read(step["from"]) or b""
-    seeds = seeds_in(symphony_config, nkey.Kind.OPERATOR)
+    seeds = seeds_in(symphony_config, nkey.NkeyKind.OPERATOR)
     try:
         old_jwt = resolver_jwts.newest(int(step["servers"]))
         seed = operator_seed(old_jwt, seeds, resolver_jwts.trusted)
@@ -139,7 +139,7 @@ async def _delete(step: Step, action_io: ActionIO) -> str:
     return f"all resolvers have deleted it; its JWT is kept as {backup}"
 
 
-def _plan_purge(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
+def _plan_purge(parameters: Mapping[str, str], cluster: Cluster) -> tuple[ActionStep, ...] | Refusal:
     """Plan the deletion of the streams that a deleted account has left on the disks."""
     account = parameters.get("account", "")
     if not _was_deleted(account, cluster):
@@ -147,7 +147,7 @@ def _plan_purge(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, 
     if not all(node.is_up for node in cluster.nodes):
         return NOT_ALL_UP
     streams = _streams_on_disk(cluster, account)
-    step = Step(
+    step = ActionStep(
         action="account.purge",
         parameters=(("account", account), _servers_parameter(cluster)),
         title=f"Delete all streams of the deleted account {account}",
@@ -180,7 +180,7 @@ def _was_deleted(account: str, cluster: Cluster) -> bool:
     return False
 
 
-async def _purge(step: Step, action_io: ActionIO) -> str:
+async def _purge(step: ActionStep, action_io: ActionIO) -> str:
     """Delete all streams of an account, once every resolver has confirmed that it lacks the account."""
     account = step["account"]
     server_count = int(step["servers"])

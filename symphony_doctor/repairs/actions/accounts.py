@@ -19,7 +19,7 @@ from symphony_doctor.formats.nats.jwt import decode, untimely
 from symphony_doctor.formats.nats.jwt_change import JwtChangeError, claims_of, issued_at, trusted_jwts
 from symphony_doctor.jetstream.account_edit import editing
 from symphony_doctor.jetstream.resolvers import DELETE, LOOKUP, UPDATE, look_up
-from symphony_doctor.model.action import Access, Action, ActionIO, Refusal, RepairFailed, RepairRefused, Step
+from symphony_doctor.model.action import Access, Action, ActionIO, ActionStep, Refusal, RepairFailed, RepairRefused
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.command import Operation
 from symphony_doctor.model.configuration import NatsConfig
@@ -39,7 +39,7 @@ from symphony_doctor.repairs.actions._shared import (
 from symphony_doctor.safety.gate import Gate
 
 
-def _plan(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
+def _plan(parameters: Mapping[str, str], cluster: Cluster) -> tuple[ActionStep, ...] | Refusal:
     """Plan to give every resolver the newest valid JWT of an account: by a push, or else by a copy of its file."""
     if lacking := missing_parameters(parameters, "account"):
         return Refusal(lacking)
@@ -51,7 +51,9 @@ def _plan(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] |
     return _plan_for_account(parameters["account"], system, parameters.get("file"), cluster)
 
 
-def _plan_for_account(account: str, system: str, fallback: str | None, cluster: Cluster) -> tuple[Step, ...] | Refusal:
+def _plan_for_account(
+    account: str, system: str, fallback: str | None, cluster: Cluster
+) -> tuple[ActionStep, ...] | Refusal:
     """Find the newest valid JWT of an account, and plan the step that brings it to the resolvers which lack it.
 
     The JWT normally comes from another resolver. If none has one, ``fallback`` can name symphony.config as the source.
@@ -162,7 +164,7 @@ def _push_step(
     tokens: Mapping[str, Token],
     system: str,
     cluster: Cluster,
-) -> Step:
+) -> ActionStep:
     """Return the step that pushes the ``newest`` JWT of an account, with a login to the ``system`` account.
 
     ``source_file`` contains that JWT; if it is empty, the step asks the resolvers for it. ``tokens`` has the present
@@ -179,7 +181,7 @@ def _push_step(
             files.append(location)
         if _has_unloaded_streams(node, account):
             restarts.append(Restart(node=node.name))
-    return Step(
+    return ActionStep(
         action="account.push",
         parameters=(
             ("account", account),
@@ -240,7 +242,7 @@ def _has_deleted_since(node: Node, account: str, newest: Token) -> bool:
     return any(token.subject == account and _issue_time(token) >= _issue_time(newest) for token in deleted_tokens)
 
 
-def _as_copy(push: Step, cluster: Cluster, outdated_nodes: Sequence[Node]) -> Step:
+def _as_copy(push: ActionStep, cluster: Cluster, outdated_nodes: Sequence[Node]) -> ActionStep:
     """Turn the step that pushes a JWT into one that copies its file to the ``outdated_nodes``.
 
     A server that runs with an older JWT of the account in memory does not read the new file, so it must restart
@@ -255,7 +257,7 @@ def _as_copy(push: Step, cluster: Cluster, outdated_nodes: Sequence[Node]) -> St
         if _may_have_jwt_in_memory(node, account, cluster):
             nodes_to_restart.append(node.name)
     for name in nodes_to_restart:
-        if Gate(cluster, is_preview=True).objections((name,), Operation.RESTART):
+        if Gate(cluster, is_preview=True).gate_refusals((name,), Operation.RESTART):
             return push
 
     # The planner reads two parameters: it checks that the doctor can reach the files of "node", and may stop "nodes".
@@ -363,7 +365,7 @@ def _describe_token(token: Token | None, account: str, cluster: Cluster) -> str:
     return description
 
 
-async def _push(step: Step, action_io: ActionIO) -> str:
+async def _push(step: ActionStep, action_io: ActionIO) -> str:
     """Validate the planned JWT again, back up the files of the resolvers, and push it to all of them."""
     server_count = int(step["servers"])
     client = client_of(action_io)
@@ -394,7 +396,7 @@ async def _push(step: Step, action_io: ActionIO) -> str:
     return f"{accepted} of {server_count} resolvers accepted the JWT"
 
 
-async def _copy(step: Step, action_io: ActionIO) -> str:
+async def _copy(step: ActionStep, action_io: ActionIO) -> str:
     """Validate the planned JWT again, back up the files of the resolvers, and write it into these files."""
     old_contents = {path: await action_io.read(path) for path in step["files"].split("\n")}
     source_content = await action_io.read(step["source"])
@@ -414,12 +416,12 @@ async def _copy(step: Step, action_io: ActionIO) -> str:
     return f"wrote {', '.join(old_contents)}"
 
 
-def _operator_keys(step: Step) -> list[str]:
+def _operator_keys(step: ActionStep) -> list[str]:
     """Return the public keys that may sign an account JWT, as the plan has recorded them."""
     return step["trusted"].split("\n")
 
 
-async def _fetch_planned_jwt(step: Step, action_io: ActionIO, server_count: int) -> bytes:
+async def _fetch_planned_jwt(step: ActionStep, action_io: ActionIO, server_count: int) -> bytes:
     """Return the exact JWT that was planned, from its source file or else from a resolver."""
     candidates = []
     if step["source"]:
@@ -433,7 +435,7 @@ async def _fetch_planned_jwt(step: Step, action_io: ActionIO, server_count: int)
     return _select_planned_jwt([*candidates, *responses], step)
 
 
-def _select_planned_jwt(contents: Iterable[bytes], step: Step) -> bytes:
+def _select_planned_jwt(contents: Iterable[bytes], step: ActionStep) -> bytes:
     """Return the JWT with the step's digest from the ``contents`` of files and resolver responses.
 
     Raises ``RepairRefused`` if it is missing, or if a trusted JWT with other claims is at least as new.
@@ -449,7 +451,7 @@ def _select_planned_jwt(contents: Iterable[bytes], step: Step) -> bytes:
     return planned.text.encode()
 
 
-def _require_valid(jwt_text: bytes, step: Step, now: float) -> None:
+def _require_valid(jwt_text: bytes, step: ActionStep, now: float) -> None:
     """Raise ``RepairRefused`` unless the operator has signed a JWT for the step's account, and it is valid ``now``."""
     jwt = decode(jwt_text, kind="account")
     is_authentic = jwt.subject == step["account"] and jwt.signature_valid and jwt.issuer in _operator_keys(step)
@@ -466,7 +468,7 @@ async def _read_if_reachable(action_io: ActionIO, path: str) -> bytes | None:
         return None  # the file is on a host without access
 
 
-async def _back_up_files(step: Step, action_io: ActionIO) -> dict[str, str | None]:
+async def _back_up_files(step: ActionStep, action_io: ActionIO) -> dict[str, str | None]:
     """Back up the readable files that a step overwrites. Return each backup by path; ``None`` for a missing file."""
     backups: dict[str, str | None] = {}
     for path in filter(None, step["files"].split("\n")):
@@ -488,7 +490,7 @@ async def _send_to_resolvers(action_io: ActionIO, jwt_text: bytes, server_count:
     return confirmed
 
 
-async def _undo(step: Step, before: Mapping[str, Any], action_io: ActionIO) -> str:
+async def _undo(step: ActionStep, before: Mapping[str, Any], action_io: ActionIO) -> str:
     """Restore the JWT files of the resolvers after a push or a copy, and delete those that the step has created.
 
     ``before["files"]`` has the backup of each file by path; ``None`` if the file did not exist. A file that someone
@@ -533,7 +535,7 @@ async def _read_unrestored_files(
 
 
 def _select_restorable(
-    step: Step, contents: Mapping[str, bytes | None], old_contents: Mapping[str, bytes | None]
+    step: ActionStep, contents: Mapping[str, bytes | None], old_contents: Mapping[str, bytes | None]
 ) -> dict[str, bytes | None]:
     """Return those files whose present ``contents`` are still as the step has left them.
 
@@ -550,14 +552,14 @@ def _select_restorable(
     return restorable
 
 
-def _is_result_of(step: Step, content: bytes | None, old_content: bytes | None) -> bool:
+def _is_result_of(step: ActionStep, content: bytes | None, old_content: bytes | None) -> bool:
     """Tell whether a step explains the present ``content`` of a file. A copy first removes a damaged file."""
     if content is not None:
         return sha256(content.rstrip(b"\r\n")).hexdigest() == step["digest"]
     return step.action == copy.name and not _is_intact(old_content, step)
 
 
-def _is_intact(content: bytes | None, step: Step) -> bool:
+def _is_intact(content: bytes | None, step: ActionStep) -> bool:
     """Tell whether a file has a JWT of the step's account that the operator has signed."""
     return any(trusted_jwts([content or b""], step["account"], _operator_keys(step)))
 

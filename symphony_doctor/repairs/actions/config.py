@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple
 from msgspec.structs import replace
 
 from symphony_doctor.formats.nats.addresses import route_address
-from symphony_doctor.model.action import Action, ActionIO, Refusal, RepairRefused, Step
+from symphony_doctor.model.action import Action, ActionIO, ActionStep, Refusal, RepairRefused
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.command import SettingChange
 from symphony_doctor.model.configuration import NatsConfig, Setting, SymphonyConfig
@@ -46,7 +46,7 @@ _NODE_SPECIFIC_KEYS: Final = frozenset(
 """Keys that are never copied from another node."""
 
 
-def _plan(action: str, parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
+def _plan(action: str, parameters: Mapping[str, str], cluster: Cluster) -> tuple[ActionStep, ...] | Refusal:
     """Plan one step of the action named ``action`` for each edit in the parameters of a remedy.
 
     If any edit is refused, all are. The removal of a key that a node does not set needs no step.
@@ -79,7 +79,7 @@ def _overwrites_value_on(node_name: str | None, changes: Sequence[tuple[str, Set
 
 def _plan_edits(
     action: str, file: str, changes: Sequence[tuple[str, SettingChange]], restarts: list[Restart], cluster: Cluster
-) -> tuple[Step, ...] | Refusal:
+) -> tuple[ActionStep, ...] | Refusal:
     """Return a step for each distinct pair of a node and its change of ``file``, or the first refusal.
 
     An edit that would change nothing has no step. Each step asks for the ``restarts`` in addition to its own.
@@ -110,7 +110,7 @@ def _with_route_logins(changes: Sequence[tuple[str, SettingChange]]) -> list[tup
 
 def _plan_edit(
     action: str, file: str, node_name: str, change: SettingChange, cluster: Cluster
-) -> Step | Refusal | None:
+) -> ActionStep | Refusal | None:
     """Plan one edit of one node's file. Return ``None`` for the removal of a key that nats.config does not set."""
     top_key, _, _ = change.key.partition(".")
     is_identity_key = top_key in IDENTITY
@@ -130,7 +130,7 @@ def _plan_edit(
     return _nats_step(change, cluster, node)
 
 
-def _nats_step(change: SettingChange, cluster: Cluster, node: Node) -> Step | Refusal:
+def _nats_step(change: SettingChange, cluster: Cluster, node: Node) -> ActionStep | Refusal:
     """Return the step that changes one key in the nats.config of a node, or the reason why the doctor does not."""
     key = change.key
     operation = change.operation
@@ -168,7 +168,7 @@ def _reverts_unloaded_edit(cluster: Cluster, node: Node, key: str, value: str) -
 
 def _build_nats_step(
     change: SettingChange, cluster: Cluster, node: Node, config: NatsConfig, source_parameters: list[tuple[str, str]]
-) -> Step:
+) -> ActionStep:
     """Return the step for a permitted change of a node's nats.config. ``source_parameters`` name the file to copy from.
 
     The node must restart afterwards, unless the step only returns to the value that its server still uses.
@@ -182,7 +182,7 @@ def _build_nats_step(
         old_value = _shown_values(_settings_under(config.settings, key))
     verb, difference = _describe_nats_edit(key, operation, old_value, value)
     needs_restart = not _reverts_unloaded_edit(cluster, node, key, value)
-    return Step(
+    return ActionStep(
         action=SET,
         parameters=(
             ("file", NATS_CONFIG),
@@ -374,7 +374,7 @@ def _meta_peer_ids(cluster: Cluster) -> set[str]:
     return peer_ids
 
 
-def _symphony_step(change: SettingChange, cluster: Cluster, node: Node) -> Step | Refusal:
+def _symphony_step(change: SettingChange, cluster: Cluster, node: Node) -> ActionStep | Refusal:
     """Return the step that sets, removes or copies one key in the symphony.config of a node, or a refusal.
 
     For a copy, ``change.value`` is the name of the node to copy from. JWTs and seeds are never changed.
@@ -439,7 +439,7 @@ def _as_json(value: str) -> str:
 
 def _build_symphony_step(
     change: SettingChange, key_path: tuple[str, ...], target: _SymphonyKey, source: _SymphonyKey
-) -> Step:
+) -> ActionStep:
     """Return the step that copies, removes or sets the key ``target`` in a symphony.config, and then needs a restart.
 
     ``key_path`` has the nested JSON names of the key. ``source`` is used only for a copy.
@@ -461,7 +461,7 @@ def _build_symphony_step(
 
     old_value = _shown_values(target.settings) or "(not set)"
     path = location_of(node, target.file_path)
-    return Step(
+    return ActionStep(
         action=SET,
         parameters=(
             ("file", SYMPHONY_CONFIG),
@@ -509,7 +509,7 @@ def _contains_identity(settings: Sequence[Setting], node: Node) -> bool:
     return False
 
 
-async def apply_edit(step: Step, action_io: ActionIO, source: bytes | None = None) -> str:
+async def apply_edit(step: ActionStep, action_io: ActionIO, source: bytes | None = None) -> str:
     """Compute the edited file, write both digests to the journal, and replace the file. The old one is kept.
 
     ``source`` is the content of the file that the step copies from, if that is not on a node.
@@ -533,7 +533,7 @@ def _digest(content: bytes) -> str:
     return hashlib.sha256(content).hexdigest()
 
 
-async def undo_edit(step: Step, before: Mapping[str, Any], action_io: ActionIO) -> str:
+async def undo_edit(step: ActionStep, before: Mapping[str, Any], action_io: ActionIO) -> str:
     """Restore a file from its backup and remove the backup, unless either was changed after the repair.
 
     If the file already has its old content, as after an interrupted step, only the backup is removed. ``before`` is the

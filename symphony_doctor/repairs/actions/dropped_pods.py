@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import cast
 
-from symphony_doctor.model.action import Access, Action, ActionIO, Refusal, Step
+from symphony_doctor.model.action import Access, Action, ActionIO, ActionStep, Refusal
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Operation
 from symphony_doctor.model.evidence import Seen
@@ -19,7 +19,7 @@ from symphony_doctor.safety.removal import plan_removal
 from symphony_doctor.safety.scaled_down import DroppedPod, dropped_pods
 
 
-def _plan(_: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
+def _plan(_: Mapping[str, str], cluster: Cluster) -> tuple[ActionStep, ...] | Refusal:
     """Plan one step that removes the pods beyond a StatefulSet's spec.replicas from the meta group.
 
     After a scale-down, these pods no longer run but are still peers. Refuse if some data exists only on them.
@@ -36,7 +36,7 @@ def _plan(_: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
     last_pod = pods[-1]
     if refusal := _refusal_to_remove(cluster, last_pod):
         return refusal
-    step = Step(
+    step = ActionStep(
         action=remove.name,
         parameters=(("peer", last_pod.server),),
         title=f"Remove {names} from the cluster permanently",
@@ -73,7 +73,7 @@ def _refusal_to_remove(cluster: Cluster, pod: DroppedPod) -> Refusal | None:
     return removal if isinstance(removal, Refusal) else None
 
 
-async def _apply(step: Step, action_io: ActionIO) -> str:
+async def _apply(step: ActionStep, action_io: ActionIO) -> str:
     action_io.began({"peer": step["peer"]})
     return await cast("StepIO", action_io).remove_node(step["peer"])
 

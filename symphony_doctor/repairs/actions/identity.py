@@ -7,7 +7,7 @@ from typing import cast
 
 from msgspec.structs import replace
 
-from symphony_doctor.model.action import Action, ActionIO, Refusal, Step
+from symphony_doctor.model.action import Action, ActionIO, ActionStep, Refusal
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.edits import RESTORE_IDENTITY, RESTORE_SAVED_IDENTITY
 from symphony_doctor.model.evidence import Seen
@@ -20,7 +20,7 @@ from symphony_doctor.repairs.step_io import StepIO
 from symphony_doctor.safety.data_identity import DataIdentity
 
 
-def _plan_from_peer(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
+def _plan_from_peer(parameters: Mapping[str, str], cluster: Cluster) -> tuple[ActionStep, ...] | Refusal:
     """Plan a step for each configuration file whose identity differs from that of the stored data.
 
     The file gets the operator and the accounts of the node in the parameter ``from``, whose files must match the
@@ -38,7 +38,7 @@ def _plan_from_peer(parameters: Mapping[str, str], cluster: Cluster) -> tuple[St
     return _refuse_other_files(cluster, identity) or tuple(steps)
 
 
-def _plan_from_backup(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
+def _plan_from_backup(parameters: Mapping[str, str], cluster: Cluster) -> tuple[ActionStep, ...] | Refusal:
     """Plan a step for each configuration file whose identity differs from that of the stored data.
 
     The file gets the identity from a backup in the directory that the parameter ``backups`` names.
@@ -83,12 +83,14 @@ def _location(node: Node, file: str) -> str:
     return location_of(node, config.value.path if isinstance(config, Seen) else file)
 
 
-def _step(action: str, node: Node, file: str, source_description: str, source_parameters: Mapping[str, str]) -> Step:
+def _step(
+    action: str, node: Node, file: str, source_description: str, source_parameters: Mapping[str, str]
+) -> ActionStep:
     """Return the step that gives a node's ``file`` the identity from another source, such as a peer or a backup."""
     path = _location(node, file)
     changed_keys = "operator, system_account and resolver_preload" if file == NATS_CONFIG else "all but network.uiport"
     parameters = {"file": file, "path": path, "operation": TAKE_IDENTITY, "node": node.name, **source_parameters}
-    return Step(
+    return ActionStep(
         action=action,
         parameters=tuple(parameters.items()),
         title=f"Restore the identity in {file} on {node.name}",
@@ -98,7 +100,7 @@ def _step(action: str, node: Node, file: str, source_description: str, source_pa
     )
 
 
-async def _apply_from_backup(step: Step, action_io: ActionIO) -> str:
+async def _apply_from_backup(step: ActionStep, action_io: ActionIO) -> str:
     saved_files = await cast("StepIO", action_io).saved_identity(step["backups"], step["system"], step["node"])
     return await apply_edit(step, action_io, saved_files[step["file"]])
 

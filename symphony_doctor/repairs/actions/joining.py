@@ -4,29 +4,29 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from symphony_doctor.model.action import Action, ActionIO, Refusal, Step
+from symphony_doctor.model.action import Action, ActionIO, ActionStep, Refusal
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.container_files import is_in_container
 from symphony_doctor.model.finding import Risk
 from symphony_doctor.repairs.actions._shared import missing_parameters
-from symphony_doctor.safety.server_files import untested, versions_in
+from symphony_doctor.safety.server_files import untested_version_refusal, versions_in
 
 
-def _plan(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
+def _plan(parameters: Mapping[str, str], cluster: Cluster) -> tuple[ActionStep, ...] | Refusal:
     """Plan one step that joins all other nodes to the ``primary``, whose identity and data they get."""
     lacking = missing_parameters(parameters, "primary")
     if lacking:
         return Refusal(lacking)
     if any(map(is_in_container, cluster.nodes)):
         return Refusal("the doctor cannot join nodes in containers. Run the commands of the finding")
-    if reason := untested(versions_in(cluster)):
+    if reason := untested_version_refusal(versions_in(cluster)):
         return Refusal(reason)
     primary = parameters["primary"]
     others = tuple(node.name for node in cluster.nodes if node.name != primary)
     if not others or cluster.node(primary) is None:
         return Refusal(f"{primary} is not a node of a cluster with several nodes")
     return (
-        Step(
+        ActionStep(
             action="cluster.join",
             parameters=(("nodes", ",".join((primary, *others))),),
             title=f"Join {', '.join(others)} to {primary}, and keep all its streams",
@@ -42,7 +42,7 @@ def _plan(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] |
     )
 
 
-async def _apply(step: Step, action_io: ActionIO) -> str:
+async def _apply(step: ActionStep, action_io: ActionIO) -> str:
     """Join the nodes of a step into a cluster that keeps the data of the first one."""
     action_io.began({"nodes": step["nodes"]})
     return await action_io.join(step["nodes"].split(","))

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from itertools import chain
 from typing import Final, cast
 
-from symphony_doctor.model.action import Action, ActionIO, Refusal, RepairFailed, Step
+from symphony_doctor.model.action import Action, ActionIO, ActionStep, Refusal, RepairFailed
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.command import Operation
 from symphony_doctor.model.evidence import Seen
@@ -17,10 +17,10 @@ from symphony_doctor.model.words import join_names
 from symphony_doctor.repairs.step_io import StepIO
 from symphony_doctor.safety.gate import NODE_DOWN, Gate
 from symphony_doctor.safety.next_start import cannot_start, lacks_jetstream
-from symphony_doctor.safety.only_copies import Holdings, OnlyCopy
-from symphony_doctor.safety.prediction import Danger, Loss, Prediction
-from symphony_doctor.safety.refusal import danger_words, refusal
-from symphony_doctor.safety.server_files import untested, versions_in
+from symphony_doctor.safety.only_copies import DataPlacement, OnlyCopy
+from symphony_doctor.safety.prediction import Danger, PredictedLoss, Prediction
+from symphony_doctor.safety.refusal import describe_risk, refusal
+from symphony_doctor.safety.server_files import untested_version_refusal, versions_in
 
 _RESTORE_CHANGES: Final = (
     "restore the most complete copy of each deleted stream, with its consumers, and rebuild its mirrors",
@@ -39,24 +39,24 @@ def _names_with_points(cluster: Cluster) -> str:
     return ", ".join(node.name for node in _nodes_with_points(cluster))
 
 
-def _plan_comparison(_: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
+def _plan_comparison(_: Mapping[str, str], cluster: Cluster) -> tuple[ActionStep, ...] | Refusal:
     """Plan to compare all restore points with the stores. That needs a quorum, and the nodes of the points must run."""
     if not Gate(cluster).has_quorum:
         return _NO_QUORUM
     if stopped := [node.name for node in _nodes_with_points(cluster) if node.is_down]:
         return Refusal(f"the comparison follows the next start of {join_names(stopped)}")
     changes = ("wait until a server would have deleted unknown streams", "remove the copies whose data is still there")
-    return (Step(compare.name, (), compare.title, _names_with_points(cluster), changes, Risk.SAFE),)
+    return (ActionStep(compare.name, (), compare.title, _names_with_points(cluster), changes, Risk.SAFE),)
 
 
-async def _compare(_: Step, action_io: ActionIO) -> str:
+async def _compare(_: ActionStep, action_io: ActionIO) -> str:
     action_io.began({})
     if remaining := await cast("StepIO", action_io).compare_restore_points():
         raise RepairFailed(f"a restore point stays on {join_names(remaining)}")
     return "nothing is missing, so the restore points were removed"
 
 
-def _plan_restore(_: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
+def _plan_restore(_: Mapping[str, str], cluster: Cluster) -> tuple[ActionStep, ...] | Refusal:
     """Plan to restore the streams in all restore points. Refuse while a store still has unassigned streams."""
     if not Gate(cluster).has_quorum:
         return _NO_QUORUM
@@ -65,10 +65,12 @@ def _plan_restore(_: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | 
             f"the store of {join_names(sorted(unassigned_by_node))} can have a more complete copy. Repair DL001 first",
             frozenset({("DL001", "")}),
         )
-    return (Step(restore.name, (), restore.title, _names_with_points(cluster), _RESTORE_CHANGES, Risk.DISRUPTIVE),)
+    return (
+        ActionStep(restore.name, (), restore.title, _names_with_points(cluster), _RESTORE_CHANGES, Risk.DISRUPTIVE),
+    )
 
 
-def _plan_adoption(_: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
+def _plan_adoption(_: Mapping[str, str], cluster: Cluster) -> tuple[ActionStep, ...] | Refusal:
     """Plan to bring the streams into the cluster that nodes have on disk, but that the meta group does not know.
 
     The step stops these nodes, copies the streams to restore points, starts the nodes, and restores the streams.
@@ -81,7 +83,7 @@ def _plan_adoption(_: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] |
     nodes_to_start = [*nodes_with_streams, *_other_startable_nodes(cluster, nodes_with_streams)]
     if len(_running_names(cluster).union(nodes_to_start)) < cluster.majority:
         return Refusal(f"too few nodes can be started from here for a quorum. Use {node_options()}")
-    if reason := untested(versions_in(cluster)):
+    if reason := untested_version_refusal(versions_in(cluster)):
         return Refusal(reason)
     if reason := _why_start_loses_more(prediction, nodes_to_start):
         return Refusal(reason)
@@ -98,7 +100,7 @@ def _other_startable_nodes(cluster: Cluster, excluded: list[str]) -> list[str]:
     return [node.name for node in other_nodes if node.is_down and _can_serve_streams(node)]
 
 
-def _adoption_step(cluster: Cluster, nodes_with_streams: list[str], nodes_to_start: list[str]) -> Step:
+def _adoption_step(cluster: Cluster, nodes_with_streams: list[str], nodes_to_start: list[str]) -> ActionStep:
     """Return the step that stops the nodes whose streams the meta group does not know, and restores these streams.
 
     If one of the stops loses the only replica of some data, the step is destructive. The operator must then confirm it
@@ -106,10 +108,10 @@ def _adoption_step(cluster: Cluster, nodes_with_streams: list[str], nodes_to_sta
     """
     running = _running_names(cluster)
     stops = [(Operation.STOP, name) for name in nodes_with_streams if name in running]
-    losses = Holdings(cluster).lost_in_turn(stops)
+    losses = DataPlacement(cluster).lost_in_turn(stops)
     is_destructive = any(isinstance(loss, OnlyCopy) for loss in losses)
-    loss_lines = (f"loses {loss.words}" if isinstance(loss, OnlyCopy) else danger_words(loss) for loss in losses)
-    return Step(
+    loss_lines = (f"loses {loss.words}" if isinstance(loss, OnlyCopy) else describe_risk(loss) for loss in losses)
+    return ActionStep(
         action=adopt.name,
         parameters=(("nodes", ",".join(nodes_to_start)),),
         title=adopt.title,
@@ -142,7 +144,7 @@ def _why_start_loses_more(prediction: Prediction, names: list[str]) -> str:
     """Return why the start of some nodes would lose more than the unassigned streams; empty if it would not."""
     unassigned_streams = set(chain.from_iterable(prediction.unassigned.values()))
     for risk in prediction.forecast(Operation.START, names).risks:
-        if not isinstance(risk, Loss):
+        if not isinstance(risk, PredictedLoss):
             continue
         is_deletion = risk.danger in {Danger.UNASSIGNED, Danger.EMPTY_MAJORITY, Danger.RENAME}
         is_restored_afterwards = is_deletion and unassigned_streams.issuperset(risk.streams)
@@ -151,7 +153,7 @@ def _why_start_loses_more(prediction: Prediction, names: list[str]) -> str:
     return ""
 
 
-async def _restore(step: Step, action_io: ActionIO) -> str:
+async def _restore(step: ActionStep, action_io: ActionIO) -> str:
     action_io.began({})
     return await cast("StepIO", action_io).restore_streams(step.stops)
 

@@ -10,7 +10,7 @@ from symphony_doctor.formats.nats.jwt_change import JwtChangeError, operator_see
 from symphony_doctor.formats.nats.seeds import seeds_in
 from symphony_doctor.jetstream.account_edit import editing
 from symphony_doctor.jetstream.resolvers import SUBJECTS
-from symphony_doctor.model.action import Access, Action, ActionIO, Refusal, RepairFailed, RepairRefused, Step
+from symphony_doctor.model.action import Access, Action, ActionIO, ActionStep, Refusal, RepairFailed, RepairRefused
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.finding import Risk
 from symphony_doctor.model.keys import system_account
@@ -25,7 +25,7 @@ from symphony_doctor.repairs.actions._shared import (
 )
 
 
-def _plan(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
+def _plan(parameters: Mapping[str, str], cluster: Cluster) -> tuple[ActionStep, ...] | Refusal:
     """Plan one removal for each account. The parameter ``keys`` has pairs ``ACCOUNT:KEY``, separated by commas."""
     if lacking := missing_parameters(parameters, "keys"):
         return Refusal(lacking)
@@ -37,10 +37,10 @@ def _plan(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] |
     return tuple(_removal_step(account, keys, seed_file, cluster) for account, keys in keys_of_accounts.items())
 
 
-def _removal_step(account: str, keys: Sequence[str], seed_file: str, cluster: Cluster) -> Step:
+def _removal_step(account: str, keys: Sequence[str], seed_file: str, cluster: Cluster) -> ActionStep:
     """Return the step that removes signing keys from an account. ``seed_file`` contains a seed of the operator."""
     servers = str(len(running_nodes(cluster)))
-    return Step(
+    return ActionStep(
         action="account.remove-keys",
         parameters=(("account", account), ("keys", ",".join(keys)), ("from", seed_file), ("servers", servers)),
         title=f"Remove {plural(len(keys), 'temporary signing key')} from {account_label(cluster, account)}",
@@ -51,10 +51,10 @@ def _removal_step(account: str, keys: Sequence[str], seed_file: str, cluster: Cl
     )
 
 
-async def _apply(step: Step, action_io: ActionIO) -> str:
+async def _apply(step: ActionStep, action_io: ActionIO) -> str:
     """Back up the newest JWT of an account, and push it again without the temporary signing keys of the step."""
     symphony_config = await action_io.read(step["from"]) or b""
-    seeds = seeds_in(symphony_config, nkey.Kind.OPERATOR)
+    seeds = seeds_in(symphony_config, nkey.NkeyKind.OPERATOR)
     async with editing(client_of(action_io), step["account"]) as edit:
         resolver_jwts = await edit.read()
         try:

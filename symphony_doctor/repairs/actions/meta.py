@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
-from symphony_doctor.formats.nats.api_responses import Confirmation, Group, Jsz
+from symphony_doctor.formats.nats.api_responses import Confirmation, JszReport, RaftGroupInfo
 from symphony_doctor.jetstream import meta_peers
 from symphony_doctor.jetstream.client import until
 from symphony_doctor.model import timing
-from symphony_doctor.model.action import Access, Action, ActionIO, Refusal, RepairFailed, RepairRefused, Step
+from symphony_doctor.model.action import Access, Action, ActionIO, ActionStep, Refusal, RepairFailed, RepairRefused
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.command import Operation, with_doctor_commands
 from symphony_doctor.model.evidence import Seen
@@ -28,7 +28,7 @@ from symphony_doctor.repairs.actions._shared import (
     split_names,
 )
 from symphony_doctor.safety.gate import NODE_DOWN
-from symphony_doctor.safety.only_copies import Holdings
+from symphony_doctor.safety.only_copies import DataPlacement
 from symphony_doctor.safety.prediction import Prediction
 
 _JSZ = "$SYS.REQ.SERVER.PING.JSZ"
@@ -40,7 +40,7 @@ _NO_SYSTEM_ACCOUNT = "the system account is unknown. Run the doctor on a node, o
 _REPLACE_ADVICE = "To replace the lost machines instead, see the `join` command of `symphony-doctor run --ssh`"
 
 
-def _plan_remove(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
+def _plan_remove(parameters: Mapping[str, str], cluster: Cluster) -> tuple[ActionStep, ...] | Refusal:
     """Plan the removal of a stale peer from the meta group. Refuse a peer that is a node, or that still responds."""
     if lacking := missing_parameters(parameters, "peer"):
         return Refusal(lacking)
@@ -70,7 +70,7 @@ def _plan_remove(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step,
 
 def _refuse_if_memory_is_lost(cluster: Cluster, name: str) -> Refusal | None:
     """Refuse to remove the peer ``name`` if a stream in memory could then elect an empty replica as its leader."""
-    outvoted = [loss.name for loss in Holdings(cluster).outvoted_streams()]
+    outvoted = [loss.name for loss in DataPlacement(cluster).outvoted_streams()]
     if not outvoted:
         return None
     return Refusal(
@@ -98,13 +98,13 @@ def _refuse_unless_unreachable(leader_view: MetaView, name: str, peer_id: str) -
     return None
 
 
-def removal_step(name: str, peer_id: str, system: str, size: int) -> Step:
+def removal_step(name: str, peer_id: str, system: str, size: int) -> ActionStep:
     """Return the step that removes the peer ``name`` from a meta group of ``size`` peers.
 
     ``peer_id`` is its Raft id, or empty if unknown. ``system`` is the public key of the system account. When the step
     is applied, it refuses a peer that responds.
     """
-    return Step(
+    return ActionStep(
         action="meta.remove-peer",
         parameters=(("peer", name), ("peer_id", peer_id)),
         title=f"Remove {name} from the meta group permanently",
@@ -151,7 +151,7 @@ def _is_unreachable(replica: Replica) -> bool:
     return not replica.current and (replica.offline or replica.active > timing.LOST_QUORUM)
 
 
-async def _apply_remove(step: Step, action_io: ActionIO) -> str:
+async def _apply_remove(step: ActionStep, action_io: ActionIO) -> str:
     """Ask the servers again whether the peer is unreachable, and only then remove it from the meta group."""
     name = step["peer"]
     peer_id = step["peer_id"]
@@ -166,7 +166,7 @@ async def _apply_remove(step: Step, action_io: ActionIO) -> str:
     return f"{message}. {warning}" if warning else message
 
 
-def _confirm_unreachable(leader_view: Group, name: str, peer_id: str) -> str:
+def _confirm_unreachable(leader_view: RaftGroupInfo, name: str, peer_id: str) -> str:
     """Return the ID of a peer after checking that the meta leader has no contact with it. Raises ``RepairRefused``.
 
     The servers need minutes to mark a killed peer as offline, so a long silence counts too. So does no contact at all,
@@ -191,7 +191,7 @@ async def _remove_peer(action_io: ActionIO, name: str, peer_id: str) -> None:
         raise RepairFailed(f"the meta leader did not confirm that it removed {name}")
 
 
-def _plan_rescue(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
+def _plan_rescue(parameters: Mapping[str, str], cluster: Cluster) -> tuple[ActionStep, ...] | Refusal:
     """Plan to force a quorum among the running servers, and to remove all other peers from the meta group.
 
     This is the last resort after a majority is permanently lost. The parameter ``lost`` must name exactly the peers
@@ -261,12 +261,14 @@ def _peers_declared_lost(lost_option: str, absent: list[str], views: Mapping[str
     return names
 
 
-def _rescue_step(cluster: Cluster, system: str, running: Sequence[Node], absent: list[str], old_size: int) -> Step:
+def _rescue_step(
+    cluster: Cluster, system: str, running: Sequence[Node], absent: list[str], old_size: int
+) -> ActionStep:
     """Return the step that shrinks a meta group of ``old_size`` peers to the running ones, and removes the absent."""
     old_quorum = _majority_of(old_size)
     new_quorum = _majority_of(len(running))
     running_servers = sorted(name for name in _server_names(cluster, running) if name)
-    return Step(
+    return ActionStep(
         action="meta.rescue",
         parameters=(
             ("lost", ",".join(absent)),
@@ -346,7 +348,7 @@ def _has_readable_files(node: Node) -> bool:
     return isinstance(node.stream_directories, Seen) or isinstance(node.nats_config, Seen)
 
 
-async def _apply_rescue(step: Step, action_io: ActionIO) -> str:
+async def _apply_rescue(step: ActionStep, action_io: ActionIO) -> str:
     """Force a leader of the meta group, unless an interrupted rescue has done so, and remove the lost peers."""
     lost = step["lost"].split(",")
     surviving_servers = set(step["servers"].split(","))
@@ -367,7 +369,7 @@ async def _apply_rescue(step: Step, action_io: ActionIO) -> str:
     return f"the meta group has a leader again, and {', '.join(lost)} {verb} removed"
 
 
-def _peer_ids(views: Mapping[str, Group]) -> dict[str, str]:
+def _peer_ids(views: Mapping[str, RaftGroupInfo]) -> dict[str, str]:
     """Return the ID of each meta peer by its name. Without a leader, every server lists all peers, including itself."""
     peer_id_by_name: dict[str, str] = {}
     for view in views.values():
@@ -384,7 +386,7 @@ async def _force_leader(action_io: ActionIO, quorum: int, server_count: int) -> 
         raise RepairFailed(f"no meta leader was elected within {SETTLE_SECONDS:g} s")
 
 
-async def _confirm_outage(action_io: ActionIO, lost: list[str], servers: set[str]) -> dict[str, Group]:
+async def _confirm_outage(action_io: ActionIO, lost: list[str], servers: set[str]) -> dict[str, RaftGroupInfo]:
     """Check just before a rescue that the outage is still as planned. Return each server's view of the meta group.
 
     Raises ``RepairRefused`` if one of the ``lost`` servers responds, if the responding servers are not exactly
@@ -415,13 +417,13 @@ async def _responds(action_io: ActionIO, name: str) -> bool:
     return name in responses
 
 
-async def _read_meta_views(action_io: ActionIO) -> dict[str, Group]:
+async def _read_meta_views(action_io: ActionIO) -> dict[str, RaftGroupInfo]:
     """Ask every server for its view of the meta group, by server name."""
-    responses = await client_of(action_io).servers(_JSZ, Jsz)
+    responses = await client_of(action_io).servers(_JSZ, JszReport)
     return {name: jsz.meta_cluster for name, jsz in responses.items() if jsz and jsz.meta_cluster}
 
 
-def _view_of_leader(views: Mapping[str, Group]) -> Group:
+def _view_of_leader(views: Mapping[str, RaftGroupInfo]) -> RaftGroupInfo:
     """Return the meta group as its leader sees it. Raises ``RepairRefused`` unless exactly one server leads."""
     leaders = [view for name, view in views.items() if view.leader == name]
     if len(leaders) != 1:

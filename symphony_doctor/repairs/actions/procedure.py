@@ -23,10 +23,10 @@ from symphony_doctor.model.action import (
     REBUILDS,
     Action,
     ActionIO,
+    ActionStep,
     Refusal,
     RepairFailed,
     RepairRefused,
-    Step,
 )
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Operation, doctor_command
@@ -34,7 +34,7 @@ from symphony_doctor.model.finding import Remedy, Risk
 from symphony_doctor.model.lookup import by_key, node_of
 from symphony_doctor.model.steps import (
     AnyStep,
-    Aside,
+    BackupLocation,
     ChangeOwner,
     CopyConfiguration,
     CopyFiles,
@@ -54,7 +54,7 @@ from symphony_doctor.model.steps import (
     Wait,
 )
 from symphony_doctor.model.words import join_names, plural
-from symphony_doctor.operations.copy_marker import Marker
+from symphony_doctor.operations.copy_marker import CopyMarker
 from symphony_doctor.operations.owners import former_owners, restore_owners
 from symphony_doctor.operations.shell import NodeFailed
 from symphony_doctor.repairs.actions._procedure_markers import (
@@ -66,8 +66,8 @@ from symphony_doctor.repairs.actions._procedure_markers import (
 )
 from symphony_doctor.repairs.actions._procedure_preflight import require_feasible, require_reachable
 from symphony_doctor.repairs.actions._procedure_steps import (
-    Executable,
-    Replaced,
+    ExecutableStep,
+    ReplacedPath,
     changed_node,
     compose_contents,
     execute_step,
@@ -75,16 +75,16 @@ from symphony_doctor.repairs.actions._procedure_steps import (
     paths_to_replace,
     restore_paths,
 )
-from symphony_doctor.repairs.actions._procedure_turns import Turn
+from symphony_doctor.repairs.actions._procedure_turns import ProcedureTurn
 from symphony_doctor.repairs.actions._shared import split_names
 from symphony_doctor.repairs.step_io import StepIO
 from symphony_doctor.safety.client_service import could_restart
 from symphony_doctor.safety.gate import Gate
-from symphony_doctor.safety.only_copies import Holdings, OnlyCopy
-from symphony_doctor.safety.prediction import Danger, Loss, PossibleLoss, Prediction
-from symphony_doctor.safety.refusal import danger_words
+from symphony_doctor.safety.only_copies import DataPlacement, OnlyCopy
+from symphony_doctor.safety.prediction import Danger, PossibleLoss, PredictedLoss, Prediction
+from symphony_doctor.safety.refusal import describe_risk
 from symphony_doctor.safety.rejoining import expired_peers
-from symphony_doctor.safety.server_files import ONLY_TESTED, untested, versions_in
+from symphony_doctor.safety.server_files import ONLY_TESTED, untested_version_refusal, versions_in
 
 _EDIT_OPERATIONS: Final = frozenset({"set", "unset", "add", "remove", "replace"})
 _IN_STORE: Final = lazy_pattern(r"(?:^|/)jetstream/(?:A[A-Z2-7]{55}|[^/]+/(?:streams|_js_))(?:/|$)")
@@ -159,7 +159,7 @@ def is_irreversible(encoded_steps: str) -> bool:
     return _moves_torn_parts(steps) and not is_repeatable(encoded_steps)
 
 
-def can_be_undone(step: Step, action: Action) -> bool:
+def can_be_undone(step: ActionStep, action: Action) -> bool:
     """Tell whether an applied step of any action has an undo. A procedure needs changed files for that."""
     if step.action != PROCEDURE:
         return action.undo is not None
@@ -167,7 +167,7 @@ def can_be_undone(step: Step, action: Action) -> bool:
     return not only_controls_nodes and not is_irreversible(step["steps"])
 
 
-def _changed_nodes(steps: Iterable[Executable]) -> tuple[str, ...]:
+def _changed_nodes(steps: Iterable[ExecutableStep]) -> tuple[str, ...]:
     """Return the nodes that some steps change. A node that is only copied from keeps running, also during an undo."""
     unique_names = dict.fromkeys(changed_node(step) for step in steps)
     return tuple(name for name in unique_names if name)
@@ -194,11 +194,11 @@ def parameters_of(remedy: Remedy) -> dict[str, str]:
     If a step needs a person, the only parameter is ``refused``, with the reason. Steps that change nothing and that the
     doctor cannot execute, such as inspections, are omitted.
     """
-    executable: list[Executable] = []
+    executable: list[ExecutableStep] = []
     for step in remedy.procedure:
         if reason := _why_by_hand(step):
             return {"refused": reason}
-        if isinstance(step, Executable):
+        if isinstance(step, ExecutableStep):
             # the execution does not need these two fields
             executable.append(replace(step, heading="", discards=None))
     try:
@@ -217,7 +217,7 @@ def _why_by_hand(step: AnyStep) -> str:
         return f"edit {' and '.join(step.files)} by hand"
     if isinstance(step, Verbatim):
         return _why_command_by_hand(step)
-    if isinstance(step, Executable) or step.only_reads:
+    if isinstance(step, ExecutableStep) or step.only_reads:
         return ""
     return f"do this by hand: {step.heading}" if step.heading else "one of its commands needs a person"
 
@@ -230,16 +230,16 @@ def _why_command_by_hand(step: Verbatim) -> str:
     return "the doctor does not run its commands. Run them by hand" if command.arguments else ""
 
 
-def steps_in(step: Step) -> tuple[Executable, ...]:
+def steps_in(step: ActionStep) -> tuple[ExecutableStep, ...]:
     """Return the typed steps of a planned step; none unless it is a procedure."""
     return _decode_steps(step["steps"]) if step.action == PROCEDURE else ()
 
 
-def _decode_steps(text: str) -> tuple[Executable, ...]:
-    return msgspec.json.decode(text, type=tuple[Executable, ...])
+def _decode_steps(text: str) -> tuple[ExecutableStep, ...]:
+    return msgspec.json.decode(text, type=tuple[ExecutableStep, ...])
 
 
-def _plan(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
+def _plan(parameters: Mapping[str, str], cluster: Cluster) -> tuple[ActionStep, ...] | Refusal:
     """Plan one step of `fix` that executes all typed steps of a procedure, which ``parameters`` has as JSON.
 
     The step is destructive if its stops lose the only replica of some data. The user must then confirm it with the
@@ -257,7 +257,7 @@ def _plan(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] |
     changes = _describe_changes(steps, losses)
     nodes = _changed_nodes(steps)
     return (
-        Step(
+        ActionStep(
             action=PROCEDURE,
             parameters=_step_parameters(parameters, nodes, cluster),
             title=parameters["title"],
@@ -269,19 +269,19 @@ def _plan(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] |
     )
 
 
-def _losses_in_memory(steps: Sequence[Executable], cluster: Cluster) -> tuple[OnlyCopy | PossibleLoss, ...]:
+def _losses_in_memory(steps: Sequence[ExecutableStep], cluster: Cluster) -> tuple[OnlyCopy | PossibleLoss, ...]:
     """Return the data in memory that is lost, or may be, when the ``steps`` stop and start their nodes in order."""
     operations = [(step.operation, step.node) for step in steps if step.operation and step.node]
-    return Holdings(cluster).lost_in_turn(operations)
+    return DataPlacement(cluster).lost_in_turn(operations)
 
 
-def _describe_changes(steps: Sequence[Executable], losses: Iterable[OnlyCopy | PossibleLoss]) -> tuple[str, ...]:
+def _describe_changes(steps: Sequence[ExecutableStep], losses: Iterable[OnlyCopy | PossibleLoss]) -> tuple[str, ...]:
     """Return the lines of a procedure in the plan: what each step does on which node, and then what is lost."""
     lines: list[str] = []
     for step in steps:
         prefix = f"{step.node}: " if step.node else ""
         lines.extend(prefix + line for line in _describe_step(step))
-    lines.extend(f"loses {loss.words}" if isinstance(loss, OnlyCopy) else danger_words(loss) for loss in losses)
+    lines.extend(f"loses {loss.words}" if isinstance(loss, OnlyCopy) else describe_risk(loss) for loss in losses)
     return tuple(lines)
 
 
@@ -312,18 +312,20 @@ def _endangered_by_start(names: Sequence[str], cluster: Cluster) -> list[str]:
         shares_server_name = node_of(cluster, name).peer_name in other_server_names
         risks = prediction.forecast(Operation.RESTART, [name]).risks
         # of the predicted losses, only those count that the node's files cause; any other kind of risk counts too
-        has_risk_in_files = any(not isinstance(risk, Loss) or risk.danger in _DANGERS_OF_FILES for risk in risks)
+        has_risk_in_files = any(
+            not isinstance(risk, PredictedLoss) or risk.danger in _DANGERS_OF_FILES for risk in risks
+        )
         if shares_server_name or has_risk_in_files:
             endangered.append(name)
     return endangered
 
 
-def _endangered_nodes(step: Step) -> Sequence[str]:
+def _endangered_nodes(step: ActionStep) -> Sequence[str]:
     """Return the nodes that must not start after a step's files are restored."""
     return split_names(dict(step.parameters).get(_ENDANGERED, ""))
 
 
-def _without_undisturbed(names: Sequence[str], step: Step) -> list[str]:
+def _without_undisturbed(names: Sequence[str], step: ActionStep) -> list[str]:
     """Return those of the nodes ``names`` that a rollback or an undo of a procedure may stop.
 
     If the procedure only derived configuration files, the servers that kept running are omitted. Their old files were
@@ -342,7 +344,7 @@ def _explain_endangered(nodes: Sequence[str]) -> str:
     return f"{state}. {doctor_command('run')} shows the next step"
 
 
-def _why_refused(steps: Sequence[Executable], cluster: Cluster) -> str:
+def _why_refused(steps: Sequence[ExecutableStep], cluster: Cluster) -> str:
     """Return why the steps of a procedure must not run; empty if they may.
 
     They must not name an unknown node. If they stop just one node, that must be able to rejoin the others. And they may
@@ -355,7 +357,7 @@ def _why_refused(steps: Sequence[Executable], cluster: Cluster) -> str:
     )
 
 
-def _refuse_unknown_node(steps: Sequence[Executable], cluster: Cluster) -> str:
+def _refuse_unknown_node(steps: Sequence[ExecutableStep], cluster: Cluster) -> str:
     """Return a refusal if a step names a node that the cluster does not have; otherwise an empty string."""
     step_nodes = [step.node for step in steps]
     for name in (*_changed_nodes(steps), *step_nodes):
@@ -364,7 +366,7 @@ def _refuse_unknown_node(steps: Sequence[Executable], cluster: Cluster) -> str:
     return ""
 
 
-def _refuse_stop_without_return(steps: Sequence[Executable], cluster: Cluster) -> str:
+def _refuse_stop_without_return(steps: Sequence[ExecutableStep], cluster: Cluster) -> str:
     """Return a refusal if the steps stop a single running node whose peers have expired route certificates.
 
     Its open routes still work, but it would reject these peers after its start. Otherwise return an empty string.
@@ -377,15 +379,15 @@ def _refuse_stop_without_return(steps: Sequence[Executable], cluster: Cluster) -
     return ""
 
 
-def _refuse_untested_store_change(steps: Sequence[Executable], cluster: Cluster) -> str:
+def _refuse_untested_store_change(steps: Sequence[ExecutableStep], cluster: Cluster) -> str:
     """Return a refusal if the steps change parts of a store, and the NATS version is unknown or untested."""
     if not any(_changes_part_of_store(step) for step in steps):
         return ""
     versions = versions_in(cluster)
-    return untested(versions) if versions else _NO_VERSION
+    return untested_version_refusal(versions) if versions else _NO_VERSION
 
 
-def _changes_part_of_store(step: Executable) -> bool:
+def _changes_part_of_store(step: ExecutableStep) -> bool:
     """Tell whether a step relies on the layout of a store. To move or copy a whole store does not."""
     if isinstance(step, MoveTorn):
         return True
@@ -400,13 +402,13 @@ def _changes_part_of_store(step: Executable) -> bool:
     return any(_IN_STORE.search(path) for path in paths)
 
 
-def _describe_step(step: Executable) -> Iterator[str]:  # noqa: C901 - one case for each type
+def _describe_step(step: ExecutableStep) -> Iterator[str]:  # noqa: C901 - one case for each type
     """Yield the lines that describe a step in the plan."""
     if isinstance(step, Stop | Start | Restart):
         verb = "start" if isinstance(step, Start) else step.operation
         yield f"{verb} Symphony"
     elif isinstance(step, Move):
-        destination = "aside" if isinstance(step.target, Aside) else f"to {step.target}"
+        destination = "aside" if isinstance(step.target, BackupLocation) else f"to {step.target}"
         yield f"move {step.path} {destination}"
     elif isinstance(step, MoveTorn):
         parts = plural(len(step.parts), "torn part")
@@ -439,11 +441,11 @@ def _describe_copy(step: CopyFiles) -> str:
     return f"copy {members}{_describe_path(step.path)} to {_describe_path(step.target)} on {step.to}"
 
 
-def _describe_path(path: str | Aside) -> str:
-    return f"a backup of {path.base}{path.below}" if isinstance(path, Aside) else path
+def _describe_path(path: str | BackupLocation) -> str:
+    return f"a backup of {path.base}{path.below}" if isinstance(path, BackupLocation) else path
 
 
-async def _apply(procedure_step: Step, action_io: ActionIO) -> str:
+async def _apply(procedure_step: ActionStep, action_io: ActionIO) -> str:
     """Compose the files of a procedure, write the state for its undo to the journal, and execute its steps.
 
     After a failure, the files of the nodes that it has stopped are restored, unless one of them has run with its new
@@ -468,7 +470,7 @@ async def _apply(procedure_step: Step, action_io: ActionIO) -> str:
 
     awaited_node = _node_to_await(procedure_step)
     # ``turn`` tracks the nodes that the steps have stopped and started, for the handling of a failure
-    turn = Turn()
+    turn = ProcedureTurn()
     # A marker file keeps a node from being started while it gets a copy of a store. It is written before the first
     # step that changes the node, and removed after the last one.
     markers_to_write = by_key((first_change_index(steps, cluster.node(marker.node)), marker) for marker in markers)
@@ -493,10 +495,10 @@ async def _apply(procedure_step: Step, action_io: ActionIO) -> str:
 
 
 async def _write_undo_record(
-    procedure_step: Step,
-    steps: Sequence[Executable],
-    replaced: Sequence[Replaced],
-    markers: Sequence[Marker],
+    procedure_step: ActionStep,
+    steps: Sequence[ExecutableStep],
+    replaced: Sequence[ReplacedPath],
+    markers: Sequence[CopyMarker],
     action_io: ActionIO,
 ) -> None:
     """Save the present owners of files whose owner will change, and write all that an undo needs to the journal."""
@@ -507,7 +509,7 @@ async def _write_undo_record(
     action_io.began(msgspec.to_builtins(before))
 
 
-def _node_to_await(procedure_step: Step) -> str:
+def _node_to_await(procedure_step: ActionStep) -> str:
     """Return the one node whose health a procedure waits for, or an empty string if it waits for the whole cluster.
 
     A repeatable procedure is the rebuild of one node. It waits only for that node, because another may need a repair
@@ -517,7 +519,7 @@ def _node_to_await(procedure_step: Step) -> str:
     return nodes[0] if is_repeatable(procedure_step["steps"]) else ""
 
 
-def _can_go_back(turn: Turn, error: DoctorError, step: Step, step_io: StepIO, before: Cluster) -> bool:
+def _can_go_back(turn: ProcedureTurn, error: DoctorError, step: ActionStep, step_io: StepIO, before: Cluster) -> bool:
     """Tell whether a failed procedure may restore the files of its last stopped nodes, although it has tried a start.
 
     A procedure stops and starts its nodes in turns, and ``turn`` is the one that failed. None of its nodes may have
@@ -535,7 +537,7 @@ def _can_go_back(turn: Turn, error: DoctorError, step: Step, step_io: StepIO, be
     return all(name not in endangered and could_restart(before, node_of(before, name)) for name in turn.nodes)
 
 
-def _launched_nodes(turn: Turn, error: DoctorError) -> list[str]:
+def _launched_nodes(turn: ProcedureTurn, error: DoctorError) -> list[str]:
     """Return the nodes for which a failed turn has launched a process. A start that the gate refused launched none."""
     was_start_refused = isinstance(error, GateRefused) and turn.starting in turn.stopped
     refused_nodes = [turn.starting] if was_start_refused else []
@@ -551,12 +553,12 @@ def _may_have_run(launched_nodes: list[str], step_io: StepIO, majority: int) -> 
 
 async def _roll_back(
     error: DoctorError,
-    step: Step,
-    replaced: Sequence[Replaced],
+    step: ActionStep,
+    replaced: Sequence[ReplacedPath],
     action_io: ActionIO,
     *,
-    turn: Turn,
-    markers: Sequence[Marker],
+    turn: ProcedureTurn,
+    markers: Sequence[CopyMarker],
 ) -> str:
     """Restore the ``replaced`` paths after a procedure has failed with ``error``, and return the message for the user.
 
@@ -584,7 +586,7 @@ class _RollbackNodes(NamedTuple):
     """the nodes that ran before, but stay stopped because a start with the restored files can lose data"""
 
 
-def _nodes_of_rollback(error: DoctorError, step: Step, turn: Turn) -> _RollbackNodes:
+def _nodes_of_rollback(error: DoctorError, step: ActionStep, turn: ProcedureTurn) -> _RollbackNodes:
     """Choose the nodes to stop and to start for the rollback of a procedure whose ``turn`` has failed with ``error``.
 
     Normally all nodes of the procedure stop, and those that ran before it start again. If earlier turns have finished,
@@ -600,7 +602,9 @@ def _nodes_of_rollback(error: DoctorError, step: Step, turn: Turn) -> _RollbackN
     return _RollbackNodes(to_stop, to_start, endangered)
 
 
-def _describe_rollback(error: DoctorError, replaced: Sequence[Replaced], turn: Turn, endangered: list[str]) -> str:
+def _describe_rollback(
+    error: DoctorError, replaced: Sequence[ReplacedPath], turn: ProcedureTurn, endangered: list[str]
+) -> str:
     """Return the message after a rollback: the error, whose files were restored, and which nodes stay stopped."""
     messages = [str(error)]
     if replaced and turn.finished:
@@ -613,8 +617,8 @@ def _describe_rollback(error: DoctorError, replaced: Sequence[Replaced], turn: T
 
 
 async def _restore_files(
-    replaced: Sequence[Replaced],
-    markers: Sequence[Marker],
+    replaced: Sequence[ReplacedPath],
+    markers: Sequence[CopyMarker],
     action_io: ActionIO,
     *,
     stop: Sequence[str],
@@ -638,7 +642,7 @@ async def _restore_files(
     await restore_paths((), action_io, stop=(), start=startable_nodes)
 
 
-def _describe_result(steps: Sequence[Executable], replaced: Sequence[Replaced]) -> str:
+def _describe_result(steps: Sequence[ExecutableStep], replaced: Sequence[ReplacedPath]) -> str:
     """Return the message for a procedure that has succeeded: the steps that ran, each kind once with its nodes."""
     nodes_by_effect = by_key((_effect_of(step), changed_node(step)) for step in steps)
     results = [f"{effect} {join_names(dict.fromkeys(nodes))}" for effect, nodes in nodes_by_effect.items() if effect]
@@ -647,7 +651,7 @@ def _describe_result(steps: Sequence[Executable], replaced: Sequence[Replaced]) 
     return "; ".join(results)
 
 
-def _effect_of(step: Executable) -> str:  # noqa: C901 - one case for each type
+def _effect_of(step: ExecutableStep) -> str:  # noqa: C901 - one case for each type
     """Return the text for an executed step that precedes its node's name in the result; empty for a minor step."""
     match step:
         case Stop():
@@ -684,7 +688,7 @@ def _short_name_of(path: str) -> str:
     return "account JWTs" if path.endswith(".jwt") else posixpath.basename(path)
 
 
-def _moves_torn_parts(steps: Iterable[Executable]) -> bool:
+def _moves_torn_parts(steps: Iterable[ExecutableStep]) -> bool:
     """Tell whether any step moves damaged files or directories out of a JetStream store."""
     return any(isinstance(step, MoveTorn) for step in steps)
 
@@ -698,7 +702,7 @@ async def _record_owners(step: ChangeOwner, action_io: ActionIO) -> FormerOwners
     return FormerOwners(name, path, kept=action_io.keep(listing))
 
 
-def left_stopped_by_undo(step: Step, before: Mapping[str, Any]) -> list[str]:
+def left_stopped_by_undo(step: ActionStep, before: Mapping[str, Any]) -> list[str]:
     """Return the nodes that are stopped after the undo of a procedure. ``before`` is the state in its journal entry.
 
     These are the nodes that did not run before it, and those that would lose data by a start with their former files.
@@ -726,13 +730,13 @@ def _require_quorum_afterwards(left_stopped: Sequence[str], cluster: Cluster) ->
         )
 
 
-async def _undo(step: Step, before: Mapping[str, Any], action_io: ActionIO) -> str:
+async def _undo(step: ActionStep, before: Mapping[str, Any], action_io: ActionIO) -> str:
     """Restore the paths and the file owners that a procedure has changed, from its journal record ``before``.
 
     Damaged ("torn") parts that it has moved out of a store never come back. If files of such a node are restored, the
     node stays stopped. So does a node that would lose data by a start with its restored files.
     """
-    replaced = msgspec.convert(before["replaced"], type=tuple[Replaced, ...])
+    replaced = msgspec.convert(before["replaced"], type=tuple[ReplacedPath, ...])
     owners = msgspec.convert(before.get("owners", ()), type=tuple[FormerOwners, ...])
     had_torn_store = _moves_torn_parts(_decode_steps(step["steps"]))
     if is_irreversible(step["steps"]):
@@ -745,7 +749,7 @@ async def _undo(step: Step, before: Mapping[str, Any], action_io: ActionIO) -> s
     _require_quorum_afterwards(left_stopped, cast("StepIO", action_io).cluster)
     await require_reachable(nodes, action_io)
     action_io.began(before)
-    markers = msgspec.convert(before.get("markers", ()), type=tuple[Marker, ...])
+    markers = msgspec.convert(before.get("markers", ()), type=tuple[CopyMarker, ...])
     if replaced:
         stopping = _without_undisturbed(nodes, step)
         starting = [name for name in stopping if name not in left_stopped]
@@ -766,7 +770,12 @@ async def _restore_former_owners(owners: Sequence[FormerOwners], action_io: Acti
 
 
 def _describe_undo(
-    step: Step, nodes: list[str], replaced: Sequence[Replaced], owners: Sequence[FormerOwners], *, had_torn_store: bool
+    step: ActionStep,
+    nodes: list[str],
+    replaced: Sequence[ReplacedPath],
+    owners: Sequence[FormerOwners],
+    *,
+    had_torn_store: bool,
 ) -> str:
     """Return the message after the undo of a procedure: what was restored on ``nodes``, and which stay stopped.
 

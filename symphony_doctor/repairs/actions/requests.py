@@ -9,15 +9,15 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from symphony_doctor.jetstream.requests import REQUESTS, Target
-from symphony_doctor.model.action import Access, Action, ActionIO, Refusal, RepairRefused, Step
+from symphony_doctor.jetstream.requests import REQUESTS, RequestTarget
+from symphony_doctor.model.action import Access, Action, ActionIO, ActionStep, Refusal, RepairRefused
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.finding import Risk
 from symphony_doctor.repairs.actions._shared import client_of
 from symphony_doctor.repairs.actions._streams import find_stream, stream_info, stream_step
 
 
-def _plan(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
+def _plan(parameters: Mapping[str, str], cluster: Cluster) -> tuple[ActionStep, ...] | Refusal:
     """Plan one JetStream request that a remedy names in its parameter ``request``, for a stream or its ``consumer``.
 
     The parameter ``values`` has the new settings as JSON. The user must confirm a destructive request with the name
@@ -72,7 +72,7 @@ def _describe_values(old_values: Mapping[str, object], new_values: Mapping[str, 
     return lines
 
 
-def _target(step: Step, action_io: ActionIO) -> Target:
+def _target(step: ActionStep, action_io: ActionIO) -> RequestTarget:
     """Return the stream or consumer of a step, with the client, values and journal that its request needs."""
 
     def backup_path() -> Path:
@@ -81,7 +81,7 @@ def _target(step: Step, action_io: ActionIO) -> Target:
         return Path(marker_file).with_suffix(".backup")
 
     values = json.loads(step["values"])
-    return Target(
+    return RequestTarget(
         client=client_of(action_io),
         stream=step["stream"],
         consumer=step["consumer"],
@@ -91,7 +91,7 @@ def _target(step: Step, action_io: ActionIO) -> Target:
     )
 
 
-async def _apply(step: Step, action_io: ActionIO) -> str:
+async def _apply(step: ActionStep, action_io: ActionIO) -> str:
     """Read the stream from its leader, and send the request of the step."""
     kind = REQUESTS[step["request"]]
     target = _target(step, action_io)
@@ -99,7 +99,7 @@ async def _apply(step: Step, action_io: ActionIO) -> str:
     return await kind.apply(target, info)
 
 
-async def _undo(step: Step, before: Mapping[str, Any], action_io: ActionIO) -> str:
+async def _undo(step: ActionStep, before: Mapping[str, Any], action_io: ActionIO) -> str:
     """Reverse the request of a step. Raises ``RepairRefused`` for a deletion that has no undo."""
     kind = REQUESTS[step["request"]]
     if kind.undo is not None:

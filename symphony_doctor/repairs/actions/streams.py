@@ -11,19 +11,19 @@ from msgspec.structs import replace
 from symphony_doctor.formats.nats.api_responses import StreamInfo
 from symphony_doctor.jetstream import leadership, scaling
 from symphony_doctor.model import timing
-from symphony_doctor.model.action import Access, Action, ActionIO, Refusal, RepairFailed, RepairRefused, Step
+from symphony_doctor.model.action import Access, Action, ActionIO, ActionStep, Refusal, RepairFailed, RepairRefused
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.finding import Risk
 from symphony_doctor.model.jetstream import Replica, Stream
 from symphony_doctor.model.raft import peer_id
 from symphony_doctor.model.retention import setting
-from symphony_doctor.model.scaling_mark import mark_in, mark_of
+from symphony_doctor.model.scaling_mark import mark_in, scaling_note_of
 from symphony_doctor.model.words import plural
 from symphony_doctor.repairs.actions._shared import DIAGNOSE_AGAIN, SETTLE_SECONDS, client_of, running_nodes
 from symphony_doctor.repairs.actions._streams import find_stream, stream_info, stream_step
 from symphony_doctor.safety.gate import NODE_DOWN
-from symphony_doctor.safety.scaling import is_staged, needs_hold, stream_obstacle
+from symphony_doctor.safety.scaling import is_staged, must_use_limits_retention, stream_scaling_refusal
 
 _MAX_REPLICAS = 5
 
@@ -31,7 +31,7 @@ _MAX_LAG_IN_FLIGHT = 100
 """Raft operations. A replica that still lacks a committed one cannot win the election."""
 
 
-def _plan_replicas(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
+def _plan_replicas(parameters: Mapping[str, str], cluster: Cluster) -> tuple[ActionStep, ...] | Refusal:
     """Plan to scale a stream to the number of ``replicas`` in the parameters of a remedy."""
     stream = find_stream(parameters, cluster, "replicas")
     if isinstance(stream, Refusal):
@@ -57,7 +57,7 @@ def _plan_replicas(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Ste
 
 def _plan_scaling(
     action: str, stream: Stream, cluster: Cluster, *, old_count: int, wanted: int, title: str, change: str
-) -> tuple[Step, ...] | Refusal:
+) -> tuple[ActionStep, ...] | Refusal:
     """Return the step that scales a stream from ``old_count`` to ``wanted`` replicas. Refuse if that is unsafe.
 
     ``action`` names the action that applies the step. ``title`` and ``change`` are its heading and first line in the
@@ -105,7 +105,7 @@ def _scaling_effects(stream: Stream, cluster: Cluster) -> tuple[str, ...] | Refu
     versions = {node.server.value.version for node in cluster.nodes if isinstance(node.server, Seen)}
     if setting(stream.config, "retention") == "interest" and _do_only_some_scale_in_stages(versions):
         return Refusal("an interest stream can lose messages while only some servers run 2.15. Upgrade the others")
-    if reason := stream_obstacle(stream, sorted(versions)):
+    if reason := stream_scaling_refusal(stream, sorted(versions)):
         return Refusal(reason)
     return tuple(_effects_on_clients(stream, versions))
 
@@ -120,7 +120,7 @@ def _effects_on_clients(stream: Stream, versions: set[str]) -> Iterator[str]:
     """Yield a line for each side effect of adding replicas to a stream, on servers with these ``versions``."""
     retention = setting(stream.config, "retention")
     # new replicas of an interest stream would drop the messages that arrive before they have the consumers
-    if any(needs_hold({"retention": retention}, version) for version in versions):
+    if any(must_use_limits_retention({"retention": retention}, version) for version in versions):
         yield "retention is limits until all replicas have the consumers, then interest again"
     # servers since 2.15 scale in stages, first the stream and then its consumers; unknown servers may do so too
     may_scale_in_stages = not versions or any(map(is_staged, versions))
@@ -130,7 +130,7 @@ def _effects_on_clients(stream: Stream, versions: set[str]) -> Iterator[str]:
         yield "its leader is changed if it stops following its origin"
 
 
-async def _apply_replicas(step: Step, action_io: ActionIO) -> str:
+async def _apply_replicas(step: ActionStep, action_io: ActionIO) -> str:
     """Scale a stream, unless its number of replicas has changed since the plan."""
     info = await stream_info(step, action_io)
     if info.replicas != int(step["had"]):
@@ -138,7 +138,7 @@ async def _apply_replicas(step: Step, action_io: ActionIO) -> str:
     return await _scale(action_io, info, int(step["replicas"]))
 
 
-async def _undo_replicas(step: Step, before: Mapping[str, Any], action_io: ActionIO) -> str:
+async def _undo_replicas(step: ActionStep, before: Mapping[str, Any], action_io: ActionIO) -> str:
     """Scale a stream back to the number of replicas in the journal, unless it was scaled again after the repair."""
     info = await stream_info(step, action_io)
     old_count = int(before["config"]["num_replicas"])
@@ -161,7 +161,7 @@ async def _scale(action_io: ActionIO, info: StreamInfo, wanted: int, only_on: st
     return f"{name} has {plural(wanted, 'replica')}"
 
 
-def _plan_finish(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
+def _plan_finish(parameters: Mapping[str, str], cluster: Cluster) -> tuple[ActionStep, ...] | Refusal:
     """Plan to finish an interrupted scaling, whose goal the doctor has noted in the metadata of the stream."""
     stream = find_stream(parameters, cluster)
     if isinstance(stream, Refusal):
@@ -186,16 +186,16 @@ def _plan_finish(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step,
     )
 
 
-async def _apply_finish(step: Step, action_io: ActionIO) -> str:
+async def _apply_finish(step: ActionStep, action_io: ActionIO) -> str:
     """Finish an interrupted scaling, if the note in the metadata of the stream still has the planned goal."""
     info = await stream_info(step, action_io)
-    scaling_note = mark_of(info.config)
+    scaling_note = scaling_note_of(info.config)
     if scaling_note is None or scaling_note.replicas != int(step["replicas"]):
         raise RepairRefused("the cluster changed since the plan: another doctor has scaled the stream")
     return await _scale(action_io, info, scaling_note.replicas)
 
 
-def _plan_resubmit(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
+def _plan_resubmit(parameters: Mapping[str, str], cluster: Cluster) -> tuple[ActionStep, ...] | Refusal:
     """Plan to reapply the configuration of a stream, unless a node with one of its replicas is down."""
     stream = find_stream(parameters, cluster)
     if isinstance(stream, Refusal):
@@ -208,7 +208,7 @@ def _plan_resubmit(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Ste
     return (replace(step, changes=("the configuration stays the same; servers create their missing replicas",)),)
 
 
-def _plan_missing(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
+def _plan_missing(parameters: Mapping[str, str], cluster: Cluster) -> tuple[ActionStep, ...] | Refusal:
     """Plan to add replicas to a stream that has fewer servers than its configuration demands."""
     stream = find_stream(parameters, cluster)
     if isinstance(stream, Refusal):
@@ -229,7 +229,7 @@ def _plan_missing(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step
     )
 
 
-async def _apply_missing(step: Step, action_io: ActionIO) -> str:
+async def _apply_missing(step: ActionStep, action_io: ActionIO) -> str:
     """Add the missing replicas of a stream, if its configured and its actual number are still as planned."""
     info = await stream_info(step, action_io)
     old_count = int(step["had"])
@@ -240,7 +240,7 @@ async def _apply_missing(step: Step, action_io: ActionIO) -> str:
     return await _scale(action_io, info, wanted)
 
 
-def _plan_refill(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
+def _plan_refill(parameters: Mapping[str, str], cluster: Cluster) -> tuple[ActionStep, ...] | Refusal:
     """Plan to replace all replicas of a stream by copies from one server: down to one replica, and up again.
 
     That server is the parameter ``leader``, by default the present leader.
@@ -283,7 +283,7 @@ def _lacks_tier_r1(cluster: Cluster, account_key: str) -> bool:
     return bool(tiers) and all(tier.replicas > 1 for tier in tiers)
 
 
-async def _apply_refill(step: Step, action_io: ActionIO) -> str:
+async def _apply_refill(step: ActionStep, action_io: ActionIO) -> str:
     """Make the planned server the leader of the stream, and replace all other replicas by copies from it."""
     await _apply_leader(step, action_io)
     info = await stream_info(step, action_io)
@@ -306,7 +306,7 @@ def _has_replica_on(stream: Stream, server: str) -> bool:
     return server == stream.state.leader or is_follower
 
 
-async def _apply_resubmit(step: Step, action_io: ActionIO) -> str:
+async def _apply_resubmit(step: ActionStep, action_io: ActionIO) -> str:
     """Reapply the unchanged configuration of a stream, and wait for its replicas. A timeout is not a failure."""
     info = await stream_info(step, action_io)
     action_io.began({"config": info.config})
@@ -318,7 +318,7 @@ async def _apply_resubmit(step: Step, action_io: ActionIO) -> str:
     return "reapplied the configuration; not all replicas are current"
 
 
-def _plan_leader(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
+def _plan_leader(parameters: Mapping[str, str], cluster: Cluster) -> tuple[ActionStep, ...] | Refusal:
     """Plan to make the server in the parameter ``leader`` lead a stream. Its replica must be in sync."""
     stream = find_stream(parameters, cluster, "leader")
     if isinstance(stream, Refusal):
@@ -349,7 +349,7 @@ def _can_lead(replica: Replica) -> bool:
     return not replica.offline and (replica.current or is_close)
 
 
-async def _apply_leader(step: Step, action_io: ActionIO) -> str:
+async def _apply_leader(step: ActionStep, action_io: ActionIO) -> str:
     """Write the present leader of a stream to the journal, and make the planned server the leader."""
     stream = step["stream"]
     new_leader = step["leader"]

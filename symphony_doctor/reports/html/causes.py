@@ -8,7 +8,7 @@ from msgspec import Struct
 
 from symphony_doctor.model.finding import Severity, Subject
 from symphony_doctor.model.overview import RouteState, RouteView
-from symphony_doctor.reports._problems import Problem, distinct_nodes
+from symphony_doctor.reports._problems import ReportProblem, distinct_nodes
 
 
 class Cause(Struct, frozen=True):
@@ -29,12 +29,12 @@ class Cause(Struct, frozen=True):
         return not self.subjects.isdisjoint(_route_subjects(route))
 
 
-def causes_of(problems: Mapping[int, Problem]) -> tuple[Cause, ...]:
+def causes_of(problems: Mapping[int, ReportProblem]) -> tuple[Cause, ...]:
     """Return the root causes among the numbered problems, in the same order."""
     return tuple(_cause(number, problem) for number, problem in problems.items() if not problem.is_note)
 
 
-def _cause(card_number: int, problem: Problem) -> Cause:
+def _cause(card_number: int, problem: ReportProblem) -> Cause:
     """Return a problem as a cause, with the nodes and subjects that the drawing marks for it.
 
     A problem has root findings, and the findings that these explain. A note is a problem of severity INFO. Only the

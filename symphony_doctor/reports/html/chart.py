@@ -9,12 +9,12 @@ from msgspec import Struct
 from symphony_doctor.model.timeline import Episode, Timeline
 from symphony_doctor.reports._words import clock
 from symphony_doctor.reports.episode_words import (
-    absent_words,
-    episode_words,
+    absent_text,
+    episode_text,
     event_lines,
     gap_lines,
-    length_words,
-    summary_words,
+    length_text,
+    summary_text,
 )
 from symphony_doctor.reports.timeline_bars import Stretch, bars_of
 
@@ -28,7 +28,7 @@ _MAX_EPISODES: Final = 100
 _HOUR_AND_MINUTE: Final = slice(11, 16)
 
 
-class Block(Struct, frozen=True):
+class LaneBlock(Struct, frozen=True):
     """A part of a lane, in percent of its width."""
 
     state: str
@@ -36,7 +36,7 @@ class Block(Struct, frozen=True):
     width: float
 
 
-class Item(Struct, frozen=True):
+class EpisodeItem(Struct, frozen=True):
     """An episode in words. ``weight`` is ``outage``, ``incident`` or ``calm``."""
 
     time: str
@@ -50,9 +50,9 @@ class Chart(Struct, frozen=True):
     """The lanes by their names, the labels of the time axis, and the latest episodes."""
 
     summary: str
-    lanes: tuple[tuple[str, tuple[Block, ...]], ...]
+    lanes: tuple[tuple[str, tuple[LaneBlock, ...]], ...]
     ticks: tuple[str, ...]
-    items: tuple[Item, ...]
+    items: tuple[EpisodeItem, ...]
     left_out: int
     gaps: tuple[str, ...]
 
@@ -63,7 +63,7 @@ def chart_of(timeline: Timeline) -> Chart:
     tick_times = [timeline.since + seconds_per_tick * index for index in range(_TICKS + 1)]
     latest_episodes = timeline.episodes[-_MAX_EPISODES:]
     return Chart(
-        summary=". ".join(filter(None, (summary_words(timeline), absent_words(timeline)))),
+        summary=". ".join(filter(None, (summary_text(timeline), absent_text(timeline)))),
         lanes=tuple((bar.name, tuple(map(_block, bar.stretches))) for bar in bars_of(timeline)),
         ticks=tuple(clock(time)[_HOUR_AND_MINUTE] for time in tick_times),
         items=tuple(map(_item, latest_episodes)),
@@ -72,7 +72,7 @@ def chart_of(timeline: Timeline) -> Chart:
     )
 
 
-def _item(episode: Episode) -> Item:
+def _item(episode: Episode) -> EpisodeItem:
     """Return an episode as an entry of the list. Its events are listed only if it has several."""
     if episode.outages:
         weight = "outage"
@@ -81,15 +81,15 @@ def _item(episode: Episode) -> Item:
     else:
         weight = "calm"
     events = tuple(event_lines(episode)) if len(episode.events) > 1 else ()
-    return Item(
+    return EpisodeItem(
         time=clock(episode.at),
-        words=episode_words(episode),
-        length=length_words(episode),
+        words=episode_text(episode),
+        length=length_text(episode),
         weight=weight,
         events=events[:_MAX_EVENTS],
     )
 
 
-def _block(stretch: Stretch) -> Block:
+def _block(stretch: Stretch) -> LaneBlock:
     width = max(_MIN_BLOCK_WIDTH, stretch.end - stretch.begin)
-    return Block(stretch.state.value, round(100 * min(stretch.begin, 1 - width), 2), round(100 * width, 2))
+    return LaneBlock(stretch.state.value, round(100 * min(stretch.begin, 1 - width), 2), round(100 * width, 2))

@@ -14,8 +14,8 @@ from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.overview import NodeState, NodeView, Overview
 from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.reports._problems import (
-    Problem,
-    Repair,
+    MergedRemedy,
+    ReportProblem,
     clean_entry,
     distinct_evidence,
     distinct_nodes,
@@ -32,7 +32,7 @@ _MAX_ITEMS: Final = 5_000
 """The findings of one check that a problem lists. A page with a hundred thousand would not open."""
 
 
-class Item(Struct, frozen=True):
+class FindingItem(Struct, frozen=True):
     """One finding. ``nodes`` are the numbers of its nodes, by which the page filters."""
 
     severity: Severity
@@ -45,10 +45,10 @@ class Item(Struct, frozen=True):
     nodes: tuple[int, ...]
 
 
-class Group(Struct, frozen=True):
+class RelatedGroup(Struct, frozen=True):
     """The ``count`` findings of one check that a problem explains; very many are not all among the ``items``."""
 
-    items: tuple[Item, ...]
+    items: tuple[FindingItem, ...]
     count: int
 
     @property
@@ -66,15 +66,15 @@ class Card(Struct, frozen=True):
     """
 
     number: int
-    head: Item
-    cases: tuple[Item, ...]
+    head: FindingItem
+    cases: tuple[FindingItem, ...]
     case_count: int
     since: str
-    repairs: tuple[Repair, ...]
+    repairs: tuple[MergedRemedy, ...]
     rows: tuple[EvidenceEntry, ...]
     more_rows: tuple[EvidenceEntry, ...]
     concerned: frozenset[str]
-    groups: tuple[Group, ...]
+    groups: tuple[RelatedGroup, ...]
     is_note: bool
     separate: int = 0
     """the number of findings in ``groups`` that need not follow from this problem"""
@@ -95,14 +95,14 @@ class Findings(Struct, frozen=True):
     count: int
 
 
-def numbered_problems(report: Report) -> dict[int, Problem]:
+def numbered_problems(report: Report) -> dict[int, ReportProblem]:
     """Return the problems by the numbers of their cards, in the order of the report, with the notes last."""
     problems = problems_of(report, verbose=False)
     ordered = sorted(problems, key=lambda problem: problem.is_note)
     return dict(enumerate(ordered, 1))
 
 
-def findings_of(report: Report, problems: Mapping[int, Problem]) -> Findings:
+def findings_of(report: Report, problems: Mapping[int, ReportProblem]) -> Findings:
     """Return the findings section of the HTML report: a card for each of ``problems``, which are keyed by number.
 
     The section also has the values by which the reader can filter the cards: the severities, the nodes and the checks
@@ -132,7 +132,7 @@ class _CardBuilder:
         self._now = report.generated_at
         self._overview = report.overview
 
-    def card(self, number: int, problem: Problem) -> Card:
+    def card(self, number: int, problem: ReportProblem) -> Card:
         """Return the card that shows a problem in the HTML report.
 
         The roots are the problem's own findings, without those that they explain. A single root shows its evidence as
@@ -142,7 +142,7 @@ class _CardBuilder:
         evidence_rows = distinct_evidence(problem.roots) if is_single else ()
         cases = () if is_single else problem.roots
         nodes = distinct_nodes(problem.roots)
-        head = Item(
+        head = FindingItem(
             severity=problem.severity,
             code=problem.code,
             name=one_line(problem.roots[0].name),
@@ -170,16 +170,16 @@ class _CardBuilder:
             is_note=problem.is_note,
         )
 
-    def _related_groups(self, problem: Problem) -> tuple[Group, ...]:
+    def _related_groups(self, problem: ReportProblem) -> tuple[RelatedGroup, ...]:
         """Group the findings that a problem explains by severity and check, the worst first."""
         worst_first = sorted(problem.explained, key=lambda related: -related.severity)
         groups = by_key(((related.severity, related.code), related) for related in worst_first)
-        return tuple(Group(tuple(map(self._item, group[:_MAX_ITEMS])), len(group)) for group in groups.values())
+        return tuple(RelatedGroup(tuple(map(self._item, group[:_MAX_ITEMS])), len(group)) for group in groups.values())
 
-    def _item(self, reported: ReportedFinding) -> Item:
+    def _item(self, reported: ReportedFinding) -> FindingItem:
         """Return a finding as an entry of a list, with texts that are safe to print."""
         finding = reported.finding
-        return Item(
+        return FindingItem(
             severity=reported.severity,
             code=one_line(reported.code),
             name=one_line(reported.name),
@@ -194,7 +194,7 @@ class _CardBuilder:
         return tuple(sorted({self.node_numbers[name] for name in names}))
 
 
-def _since_text(problem: Problem, overview: Overview, now: float) -> str:
+def _since_text(problem: ReportProblem, overview: Overview, now: float) -> str:
     """Say since when a problem exists; empty if that is unknown.
 
     The time is that of the earliest log line in its evidence, or else the last contact with a node that is down.
@@ -219,7 +219,9 @@ def _times_of_log_lines(overview: Overview, places: set[tuple[str, str]]) -> lis
     return [moment.at for moment in logged_moments if moment.at is not None and (moment.node, moment.where) in places]
 
 
-def _nodes_shown_down(problem: Problem, overview: Overview, evidence_places: set[tuple[str, str]]) -> list[NodeView]:
+def _nodes_shown_down(
+    problem: ReportProblem, overview: Overview, evidence_places: set[tuple[str, str]]
+) -> list[NodeView]:
     """Return the nodes of a problem that are down, if the evidence for that is also evidence for the problem.
 
     ``evidence_places`` has the node and the place of each entry in the problem's evidence.

@@ -10,8 +10,8 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from symphony_doctor.formats.printable import one_line
-from symphony_doctor.model.overview import Copy, CopyState, Overview, Placement
-from symphony_doctor.reports._words import elsewhere_words, shorten, unplaced_words
+from symphony_doctor.model.overview import CopyState, Overview, PlacedReplica, Placement
+from symphony_doctor.reports._words import elsewhere_text, shorten, unplaced_text
 
 _MARKS: Final = {
     CopyState.LEADER: "★",
@@ -124,21 +124,21 @@ def _shared_rows(streams: Iterable[Placement], faulty_count: int) -> Iterator[Ro
         yield replace(_row(group[0]), name=names, cells=cells, count=len(group))
 
 
-def _layout(copies: tuple[Copy, ...]) -> tuple[tuple[CopyState, int], ...]:
+def _layout(copies: tuple[PlacedReplica, ...]) -> tuple[tuple[CopyState, int], ...]:
     return tuple(map(_role, copies))
 
 
-def _shared_cells(*streams: tuple[Copy, ...]) -> tuple[Cell, ...]:
+def _shared_cells(*streams: tuple[PlacedReplica, ...]) -> tuple[Cell, ...]:
     return tuple(map(_shared_cell, zip(*streams, strict=True)))
 
 
-def _role(copy: Copy) -> tuple[CopyState, int]:
+def _role(copy: PlacedReplica) -> tuple[CopyState, int]:
     """Return the state and the lag of a replica. A leader counts as a replica: streams in one row can differ in it."""
     state = CopyState.REPLICA if copy.state is CopyState.LEADER else copy.state
     return state, copy.lag if state is CopyState.LAGGING else 0
 
 
-def _shared_cell(copies: Sequence[Copy]) -> Cell:
+def _shared_cell(copies: Sequence[PlacedReplica]) -> Cell:
     leaders = sum(copy.state is CopyState.LEADER for copy in copies)
     if 0 < leaders < len(copies):
         return Cell(CopyState.LEADER, _MARKS[CopyState.LEADER], f"leader of {leaders}")
@@ -149,9 +149,9 @@ def _row(placement: Placement) -> Row:
     """Return the row of one stream: its names, its faults in words, and a cell for each node."""
     faults = ["no leader"] if placement.has_leader is False else []
     if placement.elsewhere:
-        faults.append(elsewhere_words(placement.elsewhere))
+        faults.append(elsewhere_text(placement.elsewhere))
     if placement.unplaced:
-        faults.append(unplaced_words(placement.num_replicas, placement.unplaced))
+        faults.append(unplaced_text(placement.num_replicas, placement.unplaced))
     account = one_line(placement.account)
     return Row(
         name=one_line(placement.stream),
@@ -164,7 +164,7 @@ def _row(placement: Placement) -> Row:
     )
 
 
-def _cell(copy: Copy) -> Cell:
+def _cell(copy: PlacedReplica) -> Cell:
     if copy.state is CopyState.LAGGING:
         return Cell(copy.state, _MARKS[copy.state], f"{copy.lag:,} behind")
     return _PLAIN[copy.state]

@@ -15,7 +15,7 @@ from msgspec import Struct
 from symphony_doctor.formats.printable import printable
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.report import Report
-from symphony_doctor.reports._summary import Verdict, earlier_words, footer, heading, made_by, skipped_words
+from symphony_doctor.reports._summary import ReportVerdict, earlier_text, footer, heading, made_by, skipped_text
 from symphony_doctor.reports._verdict import verdict
 from symphony_doctor.reports.areas import areas_of
 from symphony_doctor.reports.html.causes import Cause, causes_of
@@ -68,8 +68,8 @@ def to_html(report: Report) -> str:
         causes=causes,
         doubts=[notice for notice in loud_notices if notice.label not in _LABELS_OF_SKIPPED_SECTION],
         skipped=[notice for notice in loud_notices if notice.label in _LABELS_OF_SKIPPED_SECTION],
-        skipped_words=skipped_words(report),
-        earlier=earlier_words(report),
+        skipped_words=skipped_text(report),
+        earlier=earlier_text(report),
         chart=chart_of(overview.timeline) if overview.timeline is not None else None,
         lines=notices,
         areas=areas_of(report),
@@ -124,7 +124,7 @@ def _digest(text: str) -> str:
     return f"'sha256-{base64.b64encode(hashlib.sha256(text.encode()).digest()).decode()}'"
 
 
-def _headline(conclusion: Verdict, causes: tuple[Cause, ...]) -> Headline:
+def _headline(conclusion: ReportVerdict, causes: tuple[Cause, ...]) -> Headline:
     """Return the first root cause, or the verdict if there is none."""
     if causes:
         first = causes[0]

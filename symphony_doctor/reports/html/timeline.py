@@ -40,7 +40,7 @@ MOMENT_WORDS: Final = {
 _CALM: Final = frozenset({MomentKind.STARTED, MomentKind.RELOADED, MomentKind.QUORUM_REACHED})
 
 
-class Event(Struct, frozen=True):
+class EventRow(Struct, frozen=True):
     """A row of the table. ``lane`` is the index of its node, and ``extent`` says how often and how long it occurred."""
 
     time: str
@@ -54,33 +54,33 @@ class Event(Struct, frozen=True):
     is_calm: bool
 
 
-class Timeline(Struct, frozen=True):
+class EventTable(Struct, frozen=True):
     """The table of events, oldest first, with a lane for each node."""
 
     nodes: tuple[str, ...]
-    events: tuple[Event, ...]
+    events: tuple[EventRow, ...]
     until: str
 
 
-def timeline_of(report: Report) -> Timeline:
+def timeline_of(report: Report) -> EventTable:
     """Return the moments in their order, with how long before the report each was."""
     names = [node.name for node in report.overview.nodes]
     lanes = {name: index for index, name in enumerate(names)}
     now = report.generated_at
-    return Timeline(
+    return EventTable(
         nodes=tuple(map(one_line, names)),
         events=tuple(_event(moment, lanes[moment.node], now) for moment in report.overview.moments),
         until=clock(now),
     )
 
 
-def _event(moment: Moment, lane: int, now: float) -> Event:
+def _event(moment: Moment, lane: int, now: float) -> EventRow:
     """Return an event from a log as a row of the timeline's table, with its age at ``now`` unless it is in the future.
 
     ``lane`` is the index of its node. A calm row shows a harmless or resolved event.
     """
     age = duration(now - moment.at) if moment.at is not None and moment.at <= now else ""
-    return Event(
+    return EventRow(
         time=clock(moment.at) or "unknown time",
         before=age,
         lane=lane,

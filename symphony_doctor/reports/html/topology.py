@@ -30,7 +30,7 @@ _CAUSE_MARKS: Final = {Severity.CRITICAL: "!", Severity.ERROR: "!", Severity.WAR
 """Marks of what a root cause names. The cross is reserved for a node that is down and a route that is broken."""
 
 
-class Spot(Struct, frozen=True):
+class TopologyNode(Struct, frozen=True):
     """A node in the drawing: its centre, and its name, whole in the list and ``short`` at ``label_y``."""
 
     node: NodeView
@@ -62,7 +62,7 @@ class Spot(Struct, frozen=True):
         return f"{worst.code} +{len(others)}" if others else worst.code
 
 
-class Line(Struct, frozen=True):
+class RouteLine(Struct, frozen=True):
     """A route in the drawing, from the centre of a node to that of another."""
 
     route: RouteView
@@ -93,12 +93,12 @@ class Topology(Struct, frozen=True):
     width: int
     height: int
     radius: int
-    spots: tuple[Spot, ...]
-    lines: tuple[Line, ...]
+    spots: tuple[TopologyNode, ...]
+    lines: tuple[RouteLine, ...]
     summary: str
 
     @property
-    def faults(self) -> tuple[Line, ...]:
+    def faults(self) -> tuple[RouteLine, ...]:
         """Return the routes that a root cause names, are not open, or will not be open after a restart."""
         return tuple(line for line in self.lines if line.causes or line.route.state is not RouteState.OPEN)
 
@@ -110,13 +110,13 @@ def topology_of(overview: Overview, causes: tuple[Cause, ...]) -> Topology:
     by_name = {spot.node.name: spot for spot in spots}
     lines = tuple(_line(route, by_name[route.one], by_name[route.other], worst_first) for route in overview.routes)
     bottom_y = max((spot.y for spot in spots), default=0)
-    summary = _cause_words(spots) + _topology_words(overview)
+    summary = _cause_text(spots) + _topology_text(overview)
     return Topology(_WIDTH, round(bottom_y + _MARGIN), _RADIUS, spots, lines, summary)
 
 
-def _line(route: RouteView, start: Spot, end: Spot, causes: list[Cause]) -> Line:
+def _line(route: RouteView, start: TopologyNode, end: TopologyNode, causes: list[Cause]) -> RouteLine:
     """Return the line of a route between two drawn nodes, with the causes that name this route."""
-    return Line(
+    return RouteLine(
         route=route,
         words=f"{start.name} and {end.name}: {one_line(route.why)}",
         x1=start.x,
@@ -127,14 +127,14 @@ def _line(route: RouteView, start: Spot, end: Spot, causes: list[Cause]) -> Line
     )
 
 
-def _spot(index: int, node: NodeView, node_count: int, causes: list[Cause]) -> Spot:
+def _spot(index: int, node: NodeView, node_count: int, causes: list[Cause]) -> TopologyNode:
     """Place a node in the drawing of the cluster, with its name and caption on the side away from its routes."""
     x, y = _position(index, node_count)
     is_in_upper_half = y < _HEIGHT / 2
     is_label_above = is_in_upper_half and node_count > 2  # noqa: PLR2004 - one or two nodes stand on the middle line
     label_y = y - _RADIUS - 8 if is_label_above else y + _RADIUS + 17
     caption_y = label_y - _LINE_HEIGHT if is_label_above else label_y + _LINE_HEIGHT
-    return Spot(
+    return TopologyNode(
         node=node,
         name=one_line(node.name),
         short=shorten(node.name, _MAX_NAME_LENGTH),
@@ -162,13 +162,13 @@ def _position(index: int, node_count: int) -> tuple[float, float]:
     return round(_WIDTH / 2 + radius_x * cos(angle), 1), round(_HEIGHT / 2 + radius_y * sin(angle), 1)
 
 
-def _cause_words(spots: tuple[Spot, ...]) -> str:
+def _cause_text(spots: tuple[TopologyNode, ...]) -> str:
     """Name the marked nodes in a sentence that another one follows; empty if there are none."""
     names = [spot.name for spot in spots if spot.causes]
     return f"Problem on {join_names(names)}. " if names else ""
 
 
-def _topology_words(overview: Overview) -> str:
+def _topology_text(overview: Overview) -> str:
     nodes = Counter(node.state for node in overview.nodes)
     routes = Counter(route.state for route in overview.routes)
     parts = [f"{nodes[state]} of {plural(len(overview.nodes), 'node')} {state}" for state in NodeState if nodes[state]]

@@ -11,7 +11,7 @@ from rich.cells import cell_len
 
 from symphony_doctor.model.command import NO_BREAK, with_unbroken_commands
 from symphony_doctor.model.finding import Severity
-from symphony_doctor.reports._problems import Repair
+from symphony_doctor.reports._problems import MergedRemedy
 
 Span: TypeAlias = tuple[str, str]
 """A text and its style, in the words of rich."""
@@ -28,7 +28,7 @@ _WORD: Final = re.compile("[^ ]* |[^ ]+")
 """A word with the space after it."""
 
 
-class Page:
+class TextPage:
     """Lines of styled text."""
 
     def __init__(self, width: int) -> None:
@@ -57,7 +57,7 @@ class Page:
         lengths = (cell_len(_plain_text(line)) for line in self._lines[start:])
         return sum(max(1, ceil(length / self.width)) for length in lengths)
 
-    def extend(self, other: Page) -> None:
+    def extend(self, other: TextPage) -> None:
         """Add the lines of another page."""
         self._lines += other._lines
 
@@ -101,7 +101,7 @@ class Page:
             is_first_word = False
         self._finish_line(line, used_columns, end)
 
-    def remedy(self, label: str, repair: Repair, *, indent: int = 0) -> None:
+    def remedy(self, label: str, repair: MergedRemedy, *, indent: int = 0) -> None:
         """Add the action of a remedy after a ``label``, and each of its parts on a line of its own."""
         caution = [(f" ({repair.caution})", "yellow")] if repair.caution else []
         column = max(len(f"{name}: ") for name in (label, *dict(repair.parts)))

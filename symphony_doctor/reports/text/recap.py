@@ -8,10 +8,10 @@ from typing import Final, NamedTuple
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.report import Report
 from symphony_doctor.reports._next_steps import NextStep
-from symphony_doctor.reports._problems import Problem, Repair, limit_commands, problems_of
+from symphony_doctor.reports._problems import MergedRemedy, ReportProblem, limit_commands, problems_of
 from symphony_doctor.reports._summary import access_problems
 from symphony_doctor.reports._words import plural
-from symphony_doctor.reports.text.page import SEVERITY_STYLES, Page, cut
+from symphony_doctor.reports.text.page import SEVERITY_STYLES, TextPage, cut
 from symphony_doctor.reports.text.shortening import is_covered
 
 ROWS: Final = 23
@@ -30,7 +30,7 @@ class _RootCause(NamedTuple):
     code: str
 
 
-def add_recap(page: Page, report: Report, next_steps: Sequence[NextStep], rows: int) -> None:
+def add_recap(page: TextPage, report: Report, next_steps: Sequence[NextStep], rows: int) -> None:
     """Add the titles of the root causes and the most urgent remedy, in about ``rows`` rows of the terminal.
 
     Problems that put data at risk come first. The root causes that do not fit are only counted.
@@ -42,7 +42,7 @@ def add_recap(page: Page, report: Report, next_steps: Sequence[NextStep], rows: 
         for problem in problems
     ]
     causes += [_RootCause(Severity.ERROR, "ACCESS", text, "") for text in access_problems(report)]
-    remedy = _first_remedy(_first_to_repair(problems), next_steps, page.width) if problems else Page(page.width)
+    remedy = _first_remedy(_first_to_repair(problems), next_steps, page.width) if problems else TextPage(page.width)
 
     page.blank()
     page.add(("Root causes, the most urgent first (details above):", "bold"))
@@ -51,7 +51,7 @@ def add_recap(page: Page, report: Report, next_steps: Sequence[NextStep], rows: 
     page.extend(remedy)
 
 
-def _add_root_causes(page: Page, causes: list[_RootCause], max_rows: int) -> None:
+def _add_root_causes(page: TextPage, causes: list[_RootCause], max_rows: int) -> None:
     """Add a row for each root cause that fits. A long title gets a second row if one is spare, and is cut otherwise."""
     # if they do not all fit, the last row counts the rest
     shown = causes if len(causes) <= max_rows else causes[: max_rows - 1]
@@ -59,7 +59,7 @@ def _add_root_causes(page: Page, causes: list[_RootCause], max_rows: int) -> Non
     for severity, label, title, code in shown:
         label_spans = [(label, SEVERITY_STYLES[severity]), (" " * (_LABEL_WIDTH - len(label)), "")]
         # try the full title on a scratch page, to see how many rows it needs
-        uncut = Page(page.width)
+        uncut = TextPage(page.width)
         uncut.wrap([*label_spans, (title, "")], hanging=_LABEL_WIDTH, end=code)
         extra_rows = uncut.rows() - 1
         if extra_rows <= min(spare_rows, 1):
@@ -72,7 +72,7 @@ def _add_root_causes(page: Page, causes: list[_RootCause], max_rows: int) -> Non
         page.add((" " * _LABEL_WIDTH + f"and {plural(omitted_count, 'more root cause')}", ""))
 
 
-def _first_to_repair(problems: Sequence[Problem]) -> Problem:
+def _first_to_repair(problems: Sequence[ReportProblem]) -> ReportProblem:
     """Return the most urgent problem, or the one that its remedy waits for. A warning of a loss always comes first."""
     most_urgent = problems[0]
     remedies = most_urgent.roots[0].finding.remedies
@@ -81,7 +81,7 @@ def _first_to_repair(problems: Sequence[Problem]) -> Problem:
     return next((problem for problem in problems if problem.code in remedies[0].after), most_urgent)
 
 
-def _first_remedy(problem: Problem, next_steps: Sequence[NextStep], width: int) -> Page:
+def _first_remedy(problem: ReportProblem, next_steps: Sequence[NextStep], width: int) -> TextPage:
     """Return the first remedy of a problem as a page. It is empty if there is none, or if ``next_steps`` offer it.
 
     The commands are shown completely or not at all, because a part of them could do harm.
@@ -91,7 +91,7 @@ def _first_remedy(problem: Problem, next_steps: Sequence[NextStep], width: int) 
     if problem.has_many:
         repairs, _ = limit_commands(repairs)
     first_repair = next((repair for repair in repairs if repair.is_first), None)
-    page = Page(width)
+    page = TextPage(width)
     if first_repair is None:
         return page
     # a command at the end of the report already applies one of the repairs, or must come before it
@@ -106,7 +106,7 @@ def _first_remedy(problem: Problem, next_steps: Sequence[NextStep], width: int) 
     return page
 
 
-def _add_commands(page: Page, repair: Repair, code: str, width: int) -> None:
+def _add_commands(page: TextPage, repair: MergedRemedy, code: str, width: int) -> None:
     """Add the commands of a repair to a page if they all fit. Otherwise refer to the problem ``code`` in the report."""
     commands = _command_page(repair, width)
     fits = page.rows() + commands.rows() <= _MAX_REMEDY_ROWS
@@ -119,9 +119,9 @@ def _add_commands(page: Page, repair: Repair, code: str, width: int) -> None:
         page.add((f"  The steps are under {code} above{option}.", ""))
 
 
-def _command_page(repair: Repair, width: int) -> Page:
+def _command_page(repair: MergedRemedy, width: int) -> TextPage:
     """Return the `fix` commands of a repair as a page, or its manual steps if it has no such commands."""
-    page = Page(width)
+    page = TextPage(width)
     if repair.fix_commands:
         if repair.fix_lead:
             page.wrap([(repair.fix_lead, "")])

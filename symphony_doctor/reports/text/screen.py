@@ -15,23 +15,23 @@ from rich.cells import cell_len
 from symphony_doctor.formats.printable import one_line
 from symphony_doctor.model.command import doctor_command
 from symphony_doctor.model.finding import EvidenceEntry, Severity
-from symphony_doctor.model.report import Report, ReportedFinding, Status
+from symphony_doctor.model.report import CheckStatus, Report, ReportedFinding
 from symphony_doctor.model.words import wrap
-from symphony_doctor.reports._coverage import access_words
+from symphony_doctor.reports._coverage import access_text
 from symphony_doctor.reports._next_steps import NextStep
 from symphony_doctor.reports._problems import (
-    Problem,
-    Repair,
+    MergedRemedy,
+    ReportProblem,
     explained_groups,
     limit_commands,
     problems_of,
-    related_words,
+    related_text,
 )
 from symphony_doctor.reports._summary import (
     Notice,
-    Verdict,
+    ReportVerdict,
     access_problems,
-    earlier_words,
+    earlier_text,
     footer,
     heading,
     made_by,
@@ -41,10 +41,10 @@ from symphony_doctor.reports._verdict import one_line_verdict, verdict
 from symphony_doctor.reports._words import clock, plural
 from symphony_doctor.reports.areas import Area, AreaState, areas_of, check_counts, merge_skipped
 from symphony_doctor.reports.probed import FAILED, LEGEND, NOT_MADE, UNKNOWN, matrix, probe_lines
-from symphony_doctor.reports.text.page import SEVERITY_STYLES, Page, cut
+from symphony_doctor.reports.text.page import SEVERITY_STYLES, TextPage, cut
 from symphony_doctor.reports.text.rebuilds import with_one_cause_per_rebuild
 from symphony_doctor.reports.text.recap import ROWS, add_recap
-from symphony_doctor.reports.text.shortening import Omitted, shortened
+from symphony_doctor.reports.text.shortening import OptionalPart, shortened
 from symphony_doctor.reports.timeouts import timeout_lines
 
 _MARKS: Final = {
@@ -54,10 +54,10 @@ _MARKS: Final = {
     AreaState.SKIPPED: ("\N{EN DASH}", "dim"),
 }
 _STATUS_STYLES: Final = {
-    Status.PASSED: "green",
-    Status.FAILED: "red",
-    Status.SKIPPED: "yellow",
-    Status.CRASHED: "bold white on red",
+    CheckStatus.PASSED: "green",
+    CheckStatus.FAILED: "red",
+    CheckStatus.SKIPPED: "yellow",
+    CheckStatus.CRASHED: "bold white on red",
 }
 _CELL_STYLES: Final = {FAILED: "bold red", UNKNOWN: "bold yellow", NOT_MADE: "dim"}
 _AREA_NAME_WIDTH = 15
@@ -102,7 +102,7 @@ def to_screen(
 
 
 def _fitting_body(
-    report: Report, problems: Sequence[Problem], next_steps: Sequence[NextStep], width: int, max_rows: int
+    report: Report, problems: Sequence[ReportProblem], next_steps: Sequence[NextStep], width: int, max_rows: int
 ) -> ReportPage:
     """Return the most detailed body that has at most ``max_rows`` rows.
 
@@ -111,18 +111,18 @@ def _fitting_body(
     if that makes it fit. If it scrolls in any case, it omits just the usual parts.
     """
     fault_count = sum(not problem.is_note for problem in problems)
-    last_usual_part = Omitted.FALLBACKS if fault_count == 1 else Omitted.MANUAL_STEPS
+    last_usual_part = OptionalPart.FALLBACKS if fault_count == 1 else OptionalPart.MANUAL_STEPS
     # output to a pipe omits no more than usual: a pipe has no height, and its reader cannot add -v
     may_omit_more = report.is_interactive and 0 < fault_count <= _FEW_FAULTS
     if fault_count:
         problems = _without_repairs_of_notes(problems)
     areas = _relevant_areas(report)
 
-    def body_without(parts: Collection[Omitted]) -> ReportPage:
+    def body_without(parts: Collection[OptionalPart]) -> ReportPage:
         shown = shortened(problems, next_steps, parts)
-        return _body(report, shown, _remaining_areas(areas, parts), width, 0, is_dense=Omitted.SPACING in parts)
+        return _body(report, shown, _remaining_areas(areas, parts), width, 0, is_dense=OptionalPart.SPACING in parts)
 
-    page, omitted = _omit_until_it_fits(body_without, max(Omitted) if may_omit_more else last_usual_part, max_rows)
+    page, omitted = _omit_until_it_fits(body_without, max(OptionalPart) if may_omit_more else last_usual_part, max_rows)
     if page.rows() <= max_rows:
         return _bring_back_what_fits(body_without, page, omitted, max_rows)
     if may_omit_more:
@@ -130,29 +130,32 @@ def _fitting_body(
     return page
 
 
-def _without_repairs_of_notes(problems: Sequence[Problem]) -> list[Problem]:
+def _without_repairs_of_notes(problems: Sequence[ReportProblem]) -> list[ReportProblem]:
     """Remove the repairs of mere notes, which would distract from the repair of a fault."""
     return [replace(problem, repairs=()) if problem.is_note else problem for problem in problems]
 
 
 def _omit_until_it_fits(
-    body_without: Callable[[Collection[Omitted]], ReportPage], last_part: Omitted, max_rows: int
-) -> tuple[ReportPage, list[Omitted]]:
+    body_without: Callable[[Collection[OptionalPart]], ReportPage], last_part: OptionalPart, max_rows: int
+) -> tuple[ReportPage, list[OptionalPart]]:
     """Omit one part after another until a page has at most ``max_rows`` rows, or ``last_part`` is gone too.
 
-    Return the page and the omitted parts. ``Omitted`` numbers the parts from 1, the least important first.
+    Return the page and the omitted parts. ``OptionalPart`` numbers the parts from 1, the least important first.
     """
-    omitted: list[Omitted] = []
+    omitted: list[OptionalPart] = []
     page = body_without(omitted)
     while page.rows() > max_rows and last_part not in omitted:
-        next_part = Omitted(len(omitted) + 1)
+        next_part = OptionalPart(len(omitted) + 1)
         omitted.append(next_part)
         page = body_without(omitted)
     return page, omitted
 
 
 def _bring_back_what_fits(
-    body_without: Callable[[Collection[Omitted]], ReportPage], page: ReportPage, omitted: list[Omitted], max_rows: int
+    body_without: Callable[[Collection[OptionalPart]], ReportPage],
+    page: ReportPage,
+    omitted: list[OptionalPart],
+    max_rows: int,
 ) -> ReportPage:
     """Return a page with those of its ``omitted`` parts put back that still fit into ``max_rows`` rows.
 
@@ -160,7 +163,7 @@ def _bring_back_what_fits(
     important than the fallbacks are tried, the most important first.
     """
     still_omitted = set(omitted)
-    restorable = [part for part in omitted[:-1] if part > Omitted.FALLBACKS]
+    restorable = [part for part in omitted[:-1] if part > OptionalPart.FALLBACKS]
     for part in reversed(restorable):
         longer_page = body_without(still_omitted - {part})
         if longer_page.rows() <= max_rows:
@@ -171,7 +174,7 @@ def _bring_back_what_fits(
 
 def _body(
     report: Report,
-    problems: Sequence[Problem],
+    problems: Sequence[ReportProblem],
     areas: Sequence[Area],
     width: int,
     verbosity: int,
@@ -186,7 +189,7 @@ def _body(
     page.is_dense = is_dense
     verbose = verbosity > 0
     page.pair((heading(report), "bold"), (f"{clock(report.generated_at)[:16]} UTC", "dim"))
-    access = access_words(report)
+    access = access_text(report)
     if access:
         page.wrap([(f"Access: {access}", "dim")], hanging=8)
     header_height = page.height
@@ -260,15 +263,17 @@ def _relevant_areas(report: Report) -> list[Area]:
     return areas
 
 
-def _remaining_areas(areas: list[Area], omitted: Collection[Omitted]) -> list[Area]:
-    if Omitted.ALL_AREAS in omitted:
+def _remaining_areas(areas: list[Area], omitted: Collection[OptionalPart]) -> list[Area]:
+    if OptionalPart.ALL_AREAS in omitted:
         return []
-    if Omitted.PASSED_AREAS in omitted:
+    if OptionalPart.PASSED_AREAS in omitted:
         areas = [area for area in areas if area.state is not AreaState.PASSED]
     return areas
 
 
-def _conclusion(report: Report, judged: Verdict, width: int, changes: Sequence[str], *, verbose: bool) -> ReportPage:
+def _conclusion(
+    report: Report, judged: ReportVerdict, width: int, changes: Sequence[str], *, verbose: bool
+) -> ReportPage:
     """Return the end of the screen: the ``changes`` of `--watch`, an earlier outage, the verdict and the next steps."""
     page = ReportPage(width)
     if changes:
@@ -286,7 +291,7 @@ def _conclusion(report: Report, judged: Verdict, width: int, changes: Sequence[s
     return page
 
 
-def _is_long_verdict(judged: Verdict, width: int) -> bool:
+def _is_long_verdict(judged: ReportVerdict, width: int) -> bool:
     """Tell whether a verdict has several next steps, or needs more than one line."""
     return len(judged.next_steps) > 1 or cell_len(judged.text) >= width
 
@@ -296,13 +301,13 @@ def _add_earlier_incident(page: ReportPage, report: Report) -> None:
 
     The line ends with the longest hint at `timeline` that fits.
     """
-    if incident := earlier_words(report):
+    if incident := earlier_text(report):
         hints = (f". See {doctor_command('timeline')}.", ". See `timeline`.")
         fitting_hint = next((hint for hint in hints if cell_len(incident + hint) <= page.width), "")
         page.add((cut(incident, page.width) + fitting_hint, "yellow"))
 
 
-class ReportPage(Page):
+class ReportPage(TextPage):
     """A page with the parts of a report."""
 
     first_problem: int | None = None
@@ -313,7 +318,7 @@ class ReportPage(Page):
     def __init__(self, width: int) -> None:
         """Begin an empty page."""
         super().__init__(width)
-        self._code_by_repair: dict[Repair, str] = {}
+        self._code_by_repair: dict[MergedRemedy, str] = {}
         """the remedies so far, each with the code of the problem under which it stands"""
 
     def begin_problem(self) -> None:
@@ -379,7 +384,7 @@ class ReportPage(Page):
         for note in notes(report.overview, report.generated_at):
             self.wrap([(note, "")], indent=2, hanging=2)
 
-    def problems(self, problems: Iterable[Problem], *, verbose: bool) -> None:
+    def problems(self, problems: Iterable[ReportProblem], *, verbose: bool) -> None:
         """Add problems, each after an empty line."""
         for problem in problems:
             if problem.is_note:
@@ -388,7 +393,7 @@ class ReportPage(Page):
                 self.begin_problem()
             self._problem(problem, verbose=verbose)
 
-    def _problem(self, problem: Problem, *, verbose: bool) -> None:
+    def _problem(self, problem: ReportProblem, *, verbose: bool) -> None:
         """Add a problem: its title, its details, its related findings and its repairs.
 
         A verbose report adds the place and the evidence. Any other limits the commands, and repeats no long repair.
@@ -413,7 +418,7 @@ class ReportPage(Page):
         else:
             self._brief_repairs(problem)
 
-    def _brief_repairs(self, problem: Problem) -> None:
+    def _brief_repairs(self, problem: ReportProblem) -> None:
         """Add the repairs of a problem with a limited number of commands, and without repeating a long repair."""
         repairs = problem.repairs
         omitted_count = 0
@@ -424,7 +429,7 @@ class ReportPage(Page):
         if omitted_count:
             self.wrap([(f"and the same for {plural(omitted_count, 'more finding')} (-v lists them)", "")], indent=2)
 
-    def _without_repetition(self, repair: Repair, code: str) -> Repair:
+    def _without_repetition(self, repair: MergedRemedy, code: str) -> MergedRemedy:
         """Return a repair, or a reference to an earlier problem if that has the same long repair.
 
         If only the texts are the same, the commands stay. A new repair is remembered under the ``code`` of its
@@ -456,11 +461,11 @@ class ReportPage(Page):
             spans = [(f"{entry.source}: ", "bold"), (entry.actual, ""), (expected, ""), (place, "dim")]
             self.wrap(spans, indent=2, hanging=2)
 
-    def _explained(self, problem: Problem, *, verbose: bool) -> None:
+    def _explained(self, problem: ReportProblem, *, verbose: bool) -> None:
         for label, findings in explained_groups(problem):
             if verbose:
                 self._related(label, findings)
-            elif headlines := related_words(problem, findings):
+            elif headlines := related_text(problem, findings):
                 self.wrap([(f"{label}: ", "dim"), (headlines, "")], indent=2, hanging=2)
 
     def _related(self, label: str, explained: Sequence[ReportedFinding]) -> None:
@@ -469,7 +474,7 @@ class ReportPage(Page):
             spans = [(f"{item.severity.word} {one_line(item.code)} ", SEVERITY_STYLES[item.severity])]
             self.wrap([*spans, (one_line(item.finding.title), "")], indent=4, hanging=2)
 
-    def _repairs(self, repairs: Sequence[Repair], *, verbose: bool) -> None:
+    def _repairs(self, repairs: Sequence[MergedRemedy], *, verbose: bool) -> None:
         """Add repairs, each with its `fix` commands and its manual steps.
 
         Fallbacks, for the case that the first repairs do not help, come last.
@@ -482,7 +487,7 @@ class ReportPage(Page):
             if not _shares_command(repair, following):
                 self._commands(repair, verbose=verbose)
 
-    def _commands(self, repair: Repair, *, verbose: bool) -> None:
+    def _commands(self, repair: MergedRemedy, *, verbose: bool) -> None:
         """Add the `fix` commands of a repair, and its manual steps. Those of a fallback are shown only with -v."""
         # the lead is a sentence that names the machine on which to run the commands
         if repair.fix_lead and repair.fix_commands:
@@ -493,7 +498,7 @@ class ReportPage(Page):
         if repair.by_hand and shows_manual_steps:
             self._by_hand(repair, verbose=verbose)
 
-    def _by_hand(self, repair: Repair, *, verbose: bool) -> None:
+    def _by_hand(self, repair: MergedRemedy, *, verbose: bool) -> None:
         """Add the manual steps of a repair. If they are long or folded, only -v shows more than their number."""
         label = ("Or by hand:" if repair.fix_commands else "By hand:", "bold")
         if (repair.is_long or repair.is_folded) and not verbose:
@@ -525,14 +530,14 @@ class ReportPage(Page):
             self.add(("  ", ""), (line.rstrip(" "), style))
 
 
-def _repair_label(repair: Repair) -> str:
+def _repair_label(repair: MergedRemedy) -> str:
     """Return "Fix" for the first remedy of a finding, "Or" for an alternative to it, and "Else" for a fallback."""
     if repair.is_first:
         return "Fix"
     return "Or" if repair.is_alternative else "Else"
 
 
-def _shares_command(repair: Repair, following: Repair | None) -> bool:
+def _shares_command(repair: MergedRemedy, following: MergedRemedy | None) -> bool:
     """Tell whether a repair has nothing to show but the command of the ``following`` one, which then shows it once."""
     if following is None or repair.by_hand:
         return False
@@ -545,7 +550,7 @@ def _table_width(headers: Sequence[str], rows: Sequence[Sequence[str]]) -> int:
     return sum(widths) + 2 * len(headers)
 
 
-def _verdict_style(judged: Verdict) -> str:
+def _verdict_style(judged: ReportVerdict) -> str:
     if judged.proven:
         return "bold green"
     return SEVERITY_STYLES[max(judged.severity or Severity.WARNING, Severity.WARNING)]

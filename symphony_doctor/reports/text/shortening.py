@@ -9,10 +9,10 @@ from msgspec.structs import replace
 
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.reports._next_steps import NextStep
-from symphony_doctor.reports._problems import Problem, Repair, usual_repairs
+from symphony_doctor.reports._problems import MergedRemedy, ReportProblem, usual_repairs
 
 
-class Omitted(IntEnum):
+class OptionalPart(IntEnum):
     """The parts that a screen can leave to ``-v``, the least important first."""
 
     MANUAL_STEPS = auto()
@@ -36,14 +36,14 @@ class Omitted(IntEnum):
     FIRST_DETAILS = auto()
 
 
-def is_covered(repair: Repair, next_steps: Sequence[NextStep]) -> bool:
+def is_covered(repair: MergedRemedy, next_steps: Sequence[NextStep]) -> bool:
     """Tell whether a command at the end of the report applies this remedy, or must come before it."""
     return any(step.reads_nodes or step.command in repair.fix_commands for step in next_steps)
 
 
 def shortened(
-    problems: Sequence[Problem], next_steps: Sequence[NextStep], omitted: Collection[Omitted]
-) -> list[Problem]:
+    problems: Sequence[ReportProblem], next_steps: Sequence[NextStep], omitted: Collection[OptionalPart]
+) -> list[ReportProblem]:
     """Return the problems without the ``omitted`` parts, and without last resorts.
 
     The first fault keeps its manual steps and details longer than the others. A warning of a loss is never omitted.
@@ -58,25 +58,25 @@ def shortened(
     return shown
 
 
-def _shortened_note(note: Problem, omitted: Collection[Omitted]) -> Problem:
+def _shortened_note(note: ReportProblem, omitted: Collection[OptionalPart]) -> ReportProblem:
     short = replace(note, repairs=usual_repairs(note.repairs))
-    return replace(short, details=()) if Omitted.NOTE_DETAILS in omitted else short
+    return replace(short, details=()) if OptionalPart.NOTE_DETAILS in omitted else short
 
 
 def _shortened_fault(
-    fault: Problem, next_steps: Sequence[NextStep], omitted: Collection[Omitted], *, is_first: bool
-) -> Problem:
+    fault: ReportProblem, next_steps: Sequence[NextStep], omitted: Collection[OptionalPart], *, is_first: bool
+) -> ReportProblem:
     """Return a warning or an error without the ``omitted`` parts, and without last resorts.
 
     The manual steps and the details of a report's first fault are separate parts, so that they can be kept longer than
     those of later faults. Details that warn of a loss are never omitted.
     """
-    steps_part = Omitted.FIRST_STEPS if is_first else Omitted.LATER_STEPS
-    details_part = Omitted.FIRST_DETAILS if is_first else Omitted.LATER_DETAILS
+    steps_part = OptionalPart.FIRST_STEPS if is_first else OptionalPart.LATER_STEPS
+    details_part = OptionalPart.FIRST_DETAILS if is_first else OptionalPart.LATER_DETAILS
     short = replace(fault, repairs=_shortened_repairs(usual_repairs(fault.repairs), next_steps, omitted))
-    if Omitted.RELATED_FINDINGS in omitted:
+    if OptionalPart.RELATED_FINDINGS in omitted:
         short = replace(short, explained=())
-    if Omitted.CASES in omitted:
+    if OptionalPart.CASES in omitted:
         short = replace(short, title=fault.headline, cases=(), more_cases=0)
     if steps_part in omitted:
         folded = (_fold_manual_steps(repair, is_first_problem=is_first) for repair in short.repairs)
@@ -86,13 +86,13 @@ def _shortened_fault(
     return short
 
 
-def _warns_of_loss(problem: Problem) -> bool:
+def _warns_of_loss(problem: ReportProblem) -> bool:
     """Tell whether the details of a problem can keep an operator from losing data."""
     forbids = any("Do not " in detail for detail in problem.details)
     return forbids or problem.is_data_at_risk or problem.severity is Severity.CRITICAL
 
 
-def _fold_manual_steps(repair: Repair, *, is_first_problem: bool) -> Repair:
+def _fold_manual_steps(repair: MergedRemedy, *, is_first_problem: bool) -> MergedRemedy:
     """Leave the steps by hand to ``-v``, unless they are one command of the doctor or the operator's next step."""
     is_one_command = repair.calls_doctor and repair.length == 1
     is_next_step = is_first_problem and repair.is_first and repair.changes_object
@@ -100,8 +100,8 @@ def _fold_manual_steps(repair: Repair, *, is_first_problem: bool) -> Repair:
 
 
 def _shortened_repairs(
-    repairs: Sequence[Repair], next_steps: Sequence[NextStep], omitted: Collection[Omitted]
-) -> tuple[Repair, ...]:
+    repairs: Sequence[MergedRemedy], next_steps: Sequence[NextStep], omitted: Collection[OptionalPart]
+) -> tuple[MergedRemedy, ...]:
     """Return the repairs of a problem without the ``omitted`` parts.
 
     A fallback is a repair for the case that the first one does not help. ``next_steps`` end the report.
@@ -112,7 +112,9 @@ def _shortened_repairs(
     return tuple(short_repairs)
 
 
-def _shortened_repair(repair: Repair, next_steps: Sequence[NextStep], omitted: Collection[Omitted]) -> Repair:
+def _shortened_repair(
+    repair: MergedRemedy, next_steps: Sequence[NextStep], omitted: Collection[OptionalPart]
+) -> MergedRemedy:
     """Return a repair without the ``omitted`` parts, and without commands that compete with the ``next_steps``.
 
     The next steps are the commands at the end of the report. A repair is covered if one of them applies it, or must
@@ -121,34 +123,36 @@ def _shortened_repair(repair: Repair, next_steps: Sequence[NextStep], omitted: C
     if is_covered(repair, next_steps):
         short = _without_commands(repair, next_steps, omitted)
     else:
-        is_replaced_by_fix = bool(repair.fix_commands) and Omitted.MANUAL_STEPS in omitted
+        is_replaced_by_fix = bool(repair.fix_commands) and OptionalPart.MANUAL_STEPS in omitted
         short = replace(repair, is_folded=is_replaced_by_fix or _competes(repair, next_steps))
-    if repair.fix_commands and Omitted.STEP_COUNTS in omitted:
+    if repair.fix_commands and OptionalPart.STEP_COUNTS in omitted:
         # folded steps still leave a line with their number. Removing the steps saves that line too
         short = replace(short, by_hand=())
     return short
 
 
-def _omits_fallbacks(repairs: Sequence[Repair], next_steps: Sequence[NextStep], omitted: Collection[Omitted]) -> bool:
+def _omits_fallbacks(
+    repairs: Sequence[MergedRemedy], next_steps: Sequence[NextStep], omitted: Collection[OptionalPart]
+) -> bool:
     """Tell whether to leave out the fallbacks among the repairs of a problem.
 
     If the ``next_steps`` at the end of the report cover one of these repairs, the fallbacks are left out earlier than
     those of other problems. They are left out at once if such a step both reads all nodes and repairs.
     """
-    if Omitted.ALL_FALLBACKS in omitted:
+    if OptionalPart.ALL_FALLBACKS in omitted:
         return True
     if not any(is_covered(repair, next_steps) for repair in repairs):
         return False
-    return Omitted.FALLBACKS in omitted or any(step.reads_and_repairs for step in next_steps)
+    return OptionalPart.FALLBACKS in omitted or any(step.reads_and_repairs for step in next_steps)
 
 
-def _is_fallback(repair: Repair) -> bool:
+def _is_fallback(repair: MergedRemedy) -> bool:
     """Tell whether a repair is only for the case that the first one does not help."""
     is_manual_alternative = repair.is_alternative and repair.by_hand
     return not (repair.is_first or is_manual_alternative)
 
 
-def _competes(repair: Repair, next_steps: Sequence[NextStep]) -> bool:
+def _competes(repair: MergedRemedy, next_steps: Sequence[NextStep]) -> bool:
     """Tell whether a manual procedure has commands of the doctor, although a `fix` for other problems comes first.
 
     The report after that `fix` shows the procedure.
@@ -157,7 +161,9 @@ def _competes(repair: Repair, next_steps: Sequence[NextStep]) -> bool:
     return is_procedure and any(step.repairs for step in next_steps)
 
 
-def _without_commands(repair: Repair, next_steps: Sequence[NextStep], omitted: Collection[Omitted]) -> Repair:
+def _without_commands(
+    repair: MergedRemedy, next_steps: Sequence[NextStep], omitted: Collection[OptionalPart]
+) -> MergedRemedy:
     """Remove from a repair the commands that the ``next_steps`` at the end of the report repeat or must precede.
 
     Its manual steps are removed if the final command both reads all nodes and repairs. Otherwise they can be folded.
@@ -173,11 +179,11 @@ def _without_commands(repair: Repair, next_steps: Sequence[NextStep], omitted: C
     # a single command that `fix` cannot replace, such as `join`, is the remedy itself
     is_dispensable = repair.length > 1 or bool(repair.fix_commands)
     # steps that call the doctor would compete with the final command
-    is_folded = is_dispensable and (repair.calls_doctor or Omitted.MANUAL_STEPS in omitted)
+    is_folded = is_dispensable and (repair.calls_doctor or OptionalPart.MANUAL_STEPS in omitted)
     return replace(repair, fix_commands=_remaining_fix_commands(repair, next_steps), is_folded=is_folded)
 
 
-def _remaining_fix_commands(repair: Repair, next_steps: Sequence[NextStep]) -> tuple[str, ...]:
+def _remaining_fix_commands(repair: MergedRemedy, next_steps: Sequence[NextStep]) -> tuple[str, ...]:
     """Return the `fix` commands of a repair that the ``next_steps`` do not repeat; none if nodes must be read first."""
     if any(step.reads_nodes for step in next_steps):
         return ()

@@ -12,18 +12,18 @@ from symphony_doctor.formats.printable import one_line
 from symphony_doctor.model.timeline import DAY, Episode, Timeline
 from symphony_doctor.reports._words import clock
 from symphony_doctor.reports.episode_words import (
-    absent_words,
-    cause_words,
-    episode_words,
+    absent_text,
+    cause_text,
+    episode_text,
     event_lines,
     gap_lines,
     headline_of,
-    length_words,
-    summary_words,
+    length_text,
+    summary_text,
     time_of_day,
     worst_incident,
 )
-from symphony_doctor.reports.text.page import Page, cut
+from symphony_doctor.reports.text.page import TextPage, cut
 from symphony_doctor.reports.timeline_bars import Bar, BarState, bars_of
 
 _GOOD: Final = ("=", "green")
@@ -41,7 +41,7 @@ _TIME_WIDTH: Final = len("02:14:07  ")
 
 def timeline_screen(timeline: Timeline, name: str, *, width: int, color: bool, verbose: bool) -> str:
     """Return the text of `timeline`: the episodes by day, a bar for each node, gaps in the logs, and a summary."""
-    page = Page(width)
+    page = TextPage(width)
     period = f"{clock(timeline.since)[:16]} to {clock(timeline.until)[:16]} UTC"
     page.pair((one_line(name) or "Unnamed cluster", "bold"), (period, "dim"))
     for day, episodes in groupby(timeline.episodes, key=_day_of):
@@ -63,9 +63,9 @@ def _day_of(episode: Episode) -> str:
     return clock(episode.at)[:10]
 
 
-def _add_summary(page: Page, timeline: Timeline) -> None:
+def _add_summary(page: TextPage, timeline: Timeline) -> None:
     """Add the counts of outages, the worst incident, and the nodes that are still absent."""
-    summary = summary_words(timeline)
+    summary = summary_text(timeline)
     worst = worst_incident(timeline.episodes)
     if worst is not None:
         page.wrap([(f"{summary}. The worst began on {_day_of(worst)}:", "bold")])
@@ -75,7 +75,7 @@ def _add_summary(page: Page, timeline: Timeline) -> None:
         has_gaps = any(map(timeline.gaps, timeline.lanes))
         page.wrap([(f"{summary}.", "bold" if has_gaps else "bold green")])
     if timeline.absent:
-        page.wrap([(f"{absent_words(timeline)}.", "bold red")])
+        page.wrap([(f"{absent_text(timeline)}.", "bold red")])
 
 
 def _with_unbroken_durations(words: str) -> str:
@@ -83,11 +83,11 @@ def _with_unbroken_durations(words: str) -> str:
     return re.sub(r"(?<=\d) (?=(?:s|min|h|d)\b)", _NO_BREAK, words)
 
 
-def _add_episode(page: Page, episode: Episode, *, verbose: bool) -> None:
+def _add_episode(page: TextPage, episode: Episode, *, verbose: bool) -> None:
     """Add the headline of an episode, and its events. Those of a harmless absence are shown only with -v."""
-    headline = _with_unbroken_durations(episode_words(episode))
+    headline = _with_unbroken_durations(episode_text(episode))
     spans = [(f"{time_of_day(episode.at)}  ", ""), (headline, _headline_style(episode))]
-    page.wrap(spans, hanging=_TIME_WIDTH, end=length_words(episode))
+    page.wrap(spans, hanging=_TIME_WIDTH, end=length_text(episode))
     is_harmless_absence = episode.absences and not episode.is_incident
     if verbose or not is_harmless_absence:
         _add_events(page, _events_below_headline(episode), verbose=verbose)
@@ -104,13 +104,13 @@ def _events_below_headline(episode: Episode) -> list[tuple[str, str]]:
     """Return the time and the text of each event of an episode, without a first one that repeats the headline."""
     events = []
     for index, (time, text) in enumerate(event_lines(episode)):
-        repeats_headline = index == 0 and text == cause_words(episode)
+        repeats_headline = index == 0 and text == cause_text(episode)
         if not repeats_headline:
             events.append((time, text))
     return events
 
 
-def _add_events(page: Page, events: list[tuple[str, str]], *, verbose: bool) -> None:
+def _add_events(page: TextPage, events: list[tuple[str, str]], *, verbose: bool) -> None:
     """Add the first few events, each a time and a text, and a line that counts the others. With -v, add them all."""
     # a single further event takes no more room than the line that would count it
     shows_all = verbose or len(events) <= _MAX_EVENTS + 1
@@ -121,7 +121,7 @@ def _add_events(page: Page, events: list[tuple[str, str]], *, verbose: bool) -> 
         page.wrap([(f"and {len(events) - len(shown)} more events (-v lists them)", "dim")], indent=2)
 
 
-def _add_bars(page: Page, timeline: Timeline) -> None:
+def _add_bars(page: TextPage, timeline: Timeline) -> None:
     """Add a bar for each node and for the writes, then the time axis and the legend."""
     bars = bars_of(timeline)
     name_width = min(_MAX_NAME_WIDTH, max(cell_len(bar.name) for bar in bars)) + 2

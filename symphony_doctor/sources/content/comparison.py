@@ -20,9 +20,9 @@ from msgspec import Struct
 
 from symphony_doctor.model.evidence import Missing, Reason
 from symphony_doctor.model.lookup import by_key
-from symphony_doctor.model.stored_copy import LARGEST_BLOCK
+from symphony_doctor.model.stored_copy import MAX_BLOCK_BYTES
 from symphony_doctor.sources.content.block_files import BlockFile
-from symphony_doctor.sources.content.effort import Effort
+from symphony_doctor.sources.content.effort import VerificationEffort
 from symphony_doctor.sources.content.names import chunk_subject
 from symphony_doctor.sources.content.replica import MAX_MESSAGES, RemovalRules, ReplicaReader
 
@@ -37,7 +37,7 @@ _Digests: TypeAlias = dict[ReplicaReader, dict[int, int]]
 """The hash of each message by its sequence, for each replica."""
 
 
-class Suspect(Struct):
+class SuspectMessage(Struct):
     """A message that differs between replicas. ``versions`` groups them by its content, the largest group first."""
 
     sequence: int
@@ -85,7 +85,7 @@ class _Span(NamedTuple):
     positions: range
 
 
-class ReplicaComparison:
+class ContentComparison:
     """One pass over the replicas of a stream. Checksums are always computed for the block numbers in ``doubted``.
 
     ``intact`` identifies the blocks whose checksums are known to match. The comparison adds to it.
@@ -94,7 +94,7 @@ class ReplicaComparison:
     def __init__(
         self,
         readers: Sequence[ReplicaReader],
-        effort: Effort,
+        effort: VerificationEffort,
         intact: set[tuple[int, int]],
         doubted: Collection[int] = (),
     ) -> None:
@@ -110,8 +110,8 @@ class ReplicaComparison:
         self._effort = effort
         self._intact = intact
         self._doubted_earlier = doubted
-        self._suspects: dict[int, Suspect] = {}
-        self._suspects_by_subject: dict[bytes, list[Suspect]] = {}
+        self._suspects: dict[int, SuspectMessage] = {}
+        self._suspects_by_subject: dict[bytes, list[SuspectMessage]] = {}
         self._tombstones_ahead: set[int] = set()
         self._compared_until = 0
 
@@ -202,7 +202,7 @@ class ReplicaComparison:
 
     def _read(self, reader: ReplicaReader, number: int) -> bytes | None:
         """Return the bytes of a block. If it cannot be read, make the reader skip it, and return ``None``."""
-        content = reader.replica.files.read(reader.replica.path(f"{number}.blk"), LARGEST_BLOCK)
+        content = reader.replica.files.read(reader.replica.path(f"{number}.blk"), MAX_BLOCK_BYTES)
         if not isinstance(content, Missing):
             return content.value
         # a running server removes blocks, which is not a failure; the second pass has a new listing
@@ -380,9 +380,9 @@ class ReplicaComparison:
             # If two replicas agree, their subject is right. Otherwise take the shortest, because a damaged length field
             # can make the subject include a part of the body.
             subject = subjects[0] if len(versions[0]) > 1 else min(subjects, key=len)
-            self._track(Suspect(sequence, subject, versions, lacking, is_forked))
+            self._track(SuspectMessage(sequence, subject, versions, lacking, is_forked))
 
-    def _track(self, suspect: Suspect) -> None:
+    def _track(self, suspect: SuspectMessage) -> None:
         """Add a suspect, and doubt the current block of every replica, so that the next pass checks them."""
         self._suspects[suspect.sequence] = suspect
         self._suspects_by_subject.setdefault(suspect.subject, []).append(suspect)
@@ -419,7 +419,7 @@ class ReplicaComparison:
         if not earlier_suspects:
             del self._suspects_by_subject[subject]
 
-    def _faults_of_differing(self, suspect: Suspect) -> Iterator[tuple[ReplicaReader, MessageFault]]:
+    def _faults_of_differing(self, suspect: SuspectMessage) -> Iterator[tuple[ReplicaReader, MessageFault]]:
         """Return a fault for each replica that does not have the most common version; for all in a tie."""
         most_common, *others = suspect.versions
         is_tied = bool(others) and len(most_common) == len(others[0])
@@ -427,7 +427,7 @@ class ReplicaComparison:
         faulty_versions = suspect.versions if is_tied else others
         return ((reader, fault) for reader in chain.from_iterable(faulty_versions))
 
-    def _faults_of_lacking(self, suspect: Suspect) -> Iterator[tuple[ReplicaReader, MessageFault]]:
+    def _faults_of_lacking(self, suspect: SuspectMessage) -> Iterator[tuple[ReplicaReader, MessageFault]]:
         """Yield a fault for each replica that lacks a message, if there is evidence that it was not removed on purpose.
 
         The evidence is damage in that replica, a majority that still has the message, or a server that counts more

@@ -8,8 +8,8 @@ from collections.abc import Callable
 from functools import cached_property
 from typing import TYPE_CHECKING, Final
 
-from symphony_doctor.model.sizes import size_words
-from symphony_doctor.sources.progress import Progress
+from symphony_doctor.model.sizes import format_size
+from symphony_doctor.sources.progress import CollectionProgress
 from symphony_doctor.sources.request import Verification
 
 if TYPE_CHECKING:
@@ -31,11 +31,14 @@ class StoppedError(Exception):
     """The caller no longer waits for the result."""
 
 
-class Effort:
+class VerificationEffort:
     """Paces one thread that reads blocks. ``verification`` is ``None`` in a diagnosis."""
 
     def __init__(
-        self, verification: Verification | None, progress: Progress, clock: Callable[[], float] = time.monotonic
+        self,
+        verification: Verification | None,
+        progress: CollectionProgress,
+        clock: Callable[[], float] = time.monotonic,
     ) -> None:
         """Start with nothing read, and with the budget for checksums of `verify` or of a diagnosis."""
         self._clock = clock
@@ -126,5 +129,5 @@ class Effort:
             seconds_left = (now - self._began_at) * (total - self._bytes_read) / self._bytes_read
         estimate = f", about {seconds_left:.0f} s left" if seconds_left >= 1 else ""
         self._hide()
-        self._shown_text = f"{size_words(self._bytes_read)} of {size_words(total)}{estimate}: {stream}"
+        self._shown_text = f"{format_size(self._bytes_read)} of {format_size(total)}{estimate}: {stream}"
         self._progress.begins(_PROGRESS_LABEL, self._shown_text)

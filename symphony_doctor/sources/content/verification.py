@@ -23,8 +23,8 @@ from symphony_doctor.model.lookup import items_of, streams_with_rebuilt_index
 from symphony_doctor.model.policy import SYSTEM_BUCKETS
 from symphony_doctor.model.stored_copy import Affected, BlockDamage, StoredCopies, StoredCopy, is_named
 from symphony_doctor.sources.content.block_files import BlockFiles, Listing, LocalBlocks, RemoteBlocks
-from symphony_doctor.sources.content.comparison import MessageFault, ReplicaComparison
-from symphony_doctor.sources.content.effort import Effort, StoppedError
+from symphony_doctor.sources.content.comparison import ContentComparison, MessageFault
+from symphony_doctor.sources.content.effort import StoppedError, VerificationEffort
 from symphony_doctor.sources.content.names import names_of
 from symphony_doctor.sources.content.replica import ReplicaDirectory, ReplicaReader
 from symphony_doctor.sources.deadline import Deadline, run_in_thread
@@ -74,7 +74,7 @@ async def with_stored_copies(
     """
     if not request.read_data or not nodes:
         return list(nodes)
-    effort = Effort(request.verification, request.control.progress)
+    effort = VerificationEffort(request.verification, request.control.progress)
     seconds = max(request.seconds, _MAX_STALL_SECONDS) if effort.is_requested else request.seconds
     stores = {node.place: _block_files(node, hosts, effort, seconds) for node in request.directories}
     verifier = _StoreVerifier(nodes, seen, stores, request.verification, effort, redact)
@@ -83,7 +83,7 @@ async def with_stored_copies(
     return [replace(node, stored_copies=verifier.result(node, why_unfinished)) for node in nodes]
 
 
-async def _run_until_stalled(verifier: _StoreVerifier, effort: Effort, seconds: float) -> Missing:
+async def _run_until_stalled(verifier: _StoreVerifier, effort: VerificationEffort, seconds: float) -> Missing:
     """Run the verifier in a thread, until it ends or makes no progress for ``seconds``.
 
     The result is always a timeout. It serves as the reason for those replicas that were not verified, if there are any.
@@ -105,7 +105,7 @@ async def _run_until_stalled(verifier: _StoreVerifier, effort: Effort, seconds: 
     return Missing.of(Reason.TIMED_OUT, detail="while reading message blocks")
 
 
-def _block_files(node: NodeDirectory, hosts: NodeHosts, effort: Effort, seconds: float) -> BlockFiles:
+def _block_files(node: NodeDirectory, hosts: NodeHosts, effort: VerificationEffort, seconds: float) -> BlockFiles:
     """Return the access to a node's message blocks, for use in the verifier's thread.
 
     Requests to another host are passed to the event loop, which owns the connection. The thread waits for them.
@@ -143,7 +143,7 @@ class _StoreVerifier:
         seen: Iterable[Observation],
         stores: Mapping[str, BlockFiles],
         verification: Verification | None,
-        effort: Effort,
+        effort: VerificationEffort,
         redact: Callable[[str], str],
     ) -> None:
         """Find the replicas of the chosen streams in the ``nodes``, with the state that their servers report."""
@@ -286,7 +286,7 @@ class _StoreVerifier:
         if not first_readers:
             return
         intact_blocks: set[tuple[int, int]] = set()
-        comparison = ReplicaComparison(first_readers, self._effort, intact_blocks)
+        comparison = ContentComparison(first_readers, self._effort, intact_blocks)
         first_faults = comparison.run()
         faults = first_faults
 
@@ -294,7 +294,7 @@ class _StoreVerifier:
             second_readers = self._readers_after_pause(key, first_readers)
             if not second_readers:
                 return
-            comparison = ReplicaComparison(second_readers, self._effort, intact_blocks, comparison.doubted)
+            comparison = ContentComparison(second_readers, self._effort, intact_blocks, comparison.doubted)
             faults = comparison.run()
 
         first_by_node = {reader.replica.place: reader for reader in first_readers}
@@ -336,7 +336,7 @@ class _StoreVerifier:
     def _summarize(
         self,
         key: _Key,
-        comparison: ReplicaComparison,
+        comparison: ContentComparison,
         reader: ReplicaReader,
         first_reader: ReplicaReader,
         faults: Mapping[int, MessageFault],
@@ -366,7 +366,7 @@ class _StoreVerifier:
     def _affected_messages(
         self,
         stream: str,
-        comparison: ReplicaComparison,
+        comparison: ContentComparison,
         faults: Mapping[int, MessageFault],
         damaged_reader: ReplicaReader | None,
     ) -> Affected:
@@ -409,7 +409,7 @@ def _confirmed_damage(
 
 
 def _why_incomplete(
-    stream: str, comparison: ReplicaComparison, reader: ReplicaReader, *, compared_count: int, has_faults: bool
+    stream: str, comparison: ContentComparison, reader: ReplicaReader, *, compared_count: int, has_faults: bool
 ) -> Missing | None:
     """Return why a replica was not fully verified; ``None`` if it was.
 

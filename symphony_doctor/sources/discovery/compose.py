@@ -22,9 +22,9 @@ from symphony_doctor.formats.services import compose_file
 from symphony_doctor.formats.services.compose_file import NAMES, OVERRIDES
 from symphony_doctor.formats.services.interpolation import interpolate, raw_templates_of, templates_of, values_of
 from symphony_doctor.model.evidence import Reason, Seen
-from symphony_doctor.sources.discovery.container import Container, Mounted
+from symphony_doctor.sources.discovery.container import Container, ContainerMount
 from symphony_doctor.sources.discovery.docker import Docker
-from symphony_doctor.sources.discovery.search import FILES, SYMPHONY, FoundNode, Search, directories_in
+from symphony_doctor.sources.discovery.search import FILES, SYMPHONY, FoundNode, NodeSearch, directories_in
 from symphony_doctor.sources.files.file_system import LOCAL
 from symphony_doctor.sources.files.reading import directory_at, is_directory, read_raw, read_text, text_of
 from symphony_doctor.sources.node.directory import NodeDirectory
@@ -47,13 +47,13 @@ class _ProjectFiles(Struct, frozen=True):
     env_file_variables: Mapping[str, str]
 
 
-def find_docker(root: Path, working: Path, project: str, environment: Mapping[str, str], docker: Docker) -> Search:
+def find_docker(root: Path, working: Path, project: str, environment: Mapping[str, str], docker: Docker) -> NodeSearch:
     """Find the nodes of a Compose project, and return the search with them and with the places that were tried.
 
     ``project`` is a name or a path. If it is empty, the project is the one that contains the directory ``working``.
     Raises ``InputError`` for an invalid Compose file.
     """
-    search = Search(root)
+    search = NodeSearch(root)
     if "/" in project:
         # a project name cannot contain a slash, so this is a path
         files = _project_files_at(search, working / project, environment)
@@ -80,7 +80,7 @@ def find_docker(root: Path, working: Path, project: str, environment: Mapping[st
     return search
 
 
-def _without_template_services(nodes: list[FoundNode], search: Search) -> list[FoundNode]:
+def _without_template_services(nodes: list[FoundNode], search: NodeSearch) -> list[FoundNode]:
     """Drop the nodes that have neither a nats.config nor a container, with a notice. Keep all if none would remain.
 
     Such a service most often exists only so that others can extend it.
@@ -132,7 +132,7 @@ def _control_command(files: _ProjectFiles, project: str, service: str) -> str:
 
 
 def _find_project_files(
-    search: Search, working: Path, project: str, environment: Mapping[str, str], docker: Docker
+    search: NodeSearch, working: Path, project: str, environment: Mapping[str, str], docker: Docker
 ) -> _ProjectFiles | None:
     """Find the Compose files of a project; ``None`` without any. ``search`` records where nothing was found.
 
@@ -161,7 +161,7 @@ def _nearest_compose_files(working: Path) -> tuple[Path, ...]:
     return ()
 
 
-def _files_of_running_project(search: Search, project: str, docker: Docker) -> tuple[Path, ...]:
+def _files_of_running_project(search: NodeSearch, project: str, docker: Docker) -> tuple[Path, ...]:
     """Return the Compose files that the daemon knows for ``project``; none if the project is unknown or ambiguous.
 
     Without a name, the project is the only one that has containers, or the only one with Symphony in its name.
@@ -180,7 +180,7 @@ def _files_of_running_project(search: Search, project: str, docker: Docker) -> t
     return tuple(map(Path, files))
 
 
-def _project_files_at(search: Search, place: Path, environment: Mapping[str, str]) -> _ProjectFiles | None:
+def _project_files_at(search: NodeSearch, place: Path, environment: Mapping[str, str]) -> _ProjectFiles | None:
     """Return the Compose files at ``place``, which is a file or a directory."""
     paths = (place,) if place.is_file() else _compose_files_in(place)
     search.note(str(place))
@@ -223,7 +223,7 @@ def _certain_variables(templates: Iterable[tuple[str, str]], variables: Mapping[
     return {name: value for name, value in values.items() if "{{" not in value}
 
 
-def _read_project(files: _ProjectFiles, project: str, docker: Docker, search: Search) -> compose_file.Project:
+def _read_project(files: _ProjectFiles, project: str, docker: Docker, search: NodeSearch) -> compose_file.Project:
     """Parse the Compose files of a project. Raises ``InputError`` if they are not valid.
 
     The result of ``docker compose config`` is preferred, because it resolves all includes. Without it, the doctor's own
@@ -273,8 +273,8 @@ def _merge_docker_output(output: bytes, parsed: compose_file.Project) -> compose
 
 
 def _with_written_variables(
-    from_docker: compose_file.Service, written: compose_file.Service | None
-) -> compose_file.Service:
+    from_docker: compose_file.ComposeService, written: compose_file.ComposeService | None
+) -> compose_file.ComposeService:
     """Return a service from docker's output with only the variables that are ``written`` in the Compose file.
 
     Docker mixes in the doctor's own environment and the content of env_file.
@@ -297,23 +297,23 @@ def _default_project_name(name: str) -> str:
 class _MountLocator(Struct, frozen=True):
     """The locations of a project's mounts on this machine."""
 
-    search: Search
+    search: NodeSearch
     files: _ProjectFiles
     project: compose_file.Project
     name: str
     docker: Docker
 
-    def mounted(self, mount: compose_file.Mount) -> Mounted:
+    def mounted(self, mount: compose_file.Mount) -> ContainerMount:
         """Return a mount with its directory on this machine, or with the reason why it has none."""
         if not mount.is_volume:
             source = mount.source.replace("~", self.files.variables.get("HOME", "~"), 1)
-            return Mounted(mount.target, self._host_path(source))
+            return ContainerMount(mount.target, self._host_path(source))
         volume = self.project.volumes.get(mount.source, compose_file.Volume(None, None))
         if volume.device is not None:
-            return Mounted(mount.target, self._host_path(volume.device))
+            return ContainerMount(mount.target, self._host_path(volume.device))
         return self._named_volume(mount, volume.name or f"{self.name}_{mount.source}")
 
-    def _named_volume(self, mount: compose_file.Mount, name: str) -> Mounted:
+    def _named_volume(self, mount: compose_file.Mount, name: str) -> ContainerMount:
         """Locate the volume ``name``: in Docker's default directory, else where the daemon reports it.
 
         If it is in neither place on this machine, the mount has no source, and the search gets a notice.
@@ -322,18 +322,18 @@ class _MountLocator(Struct, frozen=True):
         directory = directory_at(default_path)
         # only root may look into Docker's directory, so a denial does not show that the volume is elsewhere
         if isinstance(directory, Seen) or directory.reason is Reason.PERMISSION_DENIED:
-            return Mounted(mount.target, default_path)
+            return ContainerMount(mount.target, default_path)
         mountpoint = self.docker.mountpoint(name)
         if isinstance(mountpoint, str):  # an error message in place of a path
             failure = mountpoint
         elif is_directory(self.search.at(mountpoint)):
-            return Mounted(mount.target, self.search.at(mountpoint))
+            return ContainerMount(mount.target, self.search.at(mountpoint))
         else:
             failure = f"docker reports {mountpoint}, which is not on this machine"
         why = f"volume {name} is not in {_VOLUMES}; {failure}"
         self.search.notices.append(f"{why}. Its content was not read")
         self.search.note(why)
-        return Mounted(mount.target, None, why)
+        return ContainerMount(mount.target, None, why)
 
     def _host_path(self, written: str) -> Path:
         path = Path(written)
@@ -345,7 +345,7 @@ def _clean(path: Path) -> Path:
     return Path(os.path.normpath(path))
 
 
-def _nodes_of(locator: _MountLocator) -> Iterator[tuple[compose_file.Service, FoundNode]]:
+def _nodes_of(locator: _MountLocator) -> Iterator[tuple[compose_file.ComposeService, FoundNode]]:
     """Yield the services that are nodes, each with its node.
 
     A service is a node if it mounts a configuration, or if it runs the same program as such a service and has lost
@@ -364,12 +364,12 @@ def _nodes_of(locator: _MountLocator) -> Iterator[tuple[compose_file.Service, Fo
             _note_no_node(locator, containers[service.name])
 
 
-def _looks_like_symphony(service: compose_file.Service) -> bool:
+def _looks_like_symphony(service: compose_file.ComposeService) -> bool:
     """Tell whether the name or the image of a service mentions Symphony."""
     return bool(SYMPHONY.search(service.name) or SYMPHONY.search(service.image))
 
 
-def _container_of(locator: _MountLocator, service: compose_file.Service) -> Container:
+def _container_of(locator: _MountLocator, service: compose_file.ComposeService) -> Container:
     """Return the container of a service as the Compose files define it. Without mounts, only its name matters."""
     if not service.mounts:
         return Container(service=service.name)
@@ -385,7 +385,9 @@ def _container_of(locator: _MountLocator, service: compose_file.Service) -> Cont
     )
 
 
-def _configured_node(locator: _MountLocator, service: compose_file.Service, container: Container) -> FoundNode | None:
+def _configured_node(
+    locator: _MountLocator, service: compose_file.ComposeService, container: Container
+) -> FoundNode | None:
     """Return the node of a service, if one of its mounts contains a node's configuration."""
     if not container.mounts:
         return None
@@ -398,7 +400,7 @@ def _configured_node(locator: _MountLocator, service: compose_file.Service, cont
     return None
 
 
-def _runs_same_program(service: compose_file.Service, other: compose_file.Service) -> bool:
+def _runs_same_program(service: compose_file.ComposeService, other: compose_file.ComposeService) -> bool:
     return service.image == other.image and service.words[:1] == other.words[:1]
 
 
@@ -459,7 +461,7 @@ def _by_mounted_files(name: str, container: Container) -> NodeDirectory | None:
     )
 
 
-def _mount_of_nats_config(container: Container) -> Mounted | None:
+def _mount_of_nats_config(container: Container) -> ContainerMount | None:
     """Return the first mount that puts a file of this machine into a container under the name nats.config."""
     mounts = (mount for mount in container.mounts if mount.target.name == "nats.config" and _is_file(mount.source))
     return next(mounts, None)
@@ -475,7 +477,7 @@ def _is_file(path: Path | None) -> bool:
     return path is not None and LOCAL.kind(path) == "file"
 
 
-def _environment(locator: _MountLocator, service: compose_file.Service) -> dict[str, str]:
+def _environment(locator: _MountLocator, service: compose_file.ComposeService) -> dict[str, str]:
     """Return the variables of a service whose value is certain. ``environment`` overrides ``env_file``."""
     project_variables = {"COMPOSE_PROJECT_NAME": locator.name, **locator.files.env_file_variables}
     templates: list[tuple[str, str]] = []
@@ -497,7 +499,7 @@ def _templates(locator: _MountLocator, file: compose_file.EnvFile) -> dict[str, 
 
 
 def _candidate_directories(
-    locator: _MountLocator, service: compose_file.Service, container: Container
+    locator: _MountLocator, service: compose_file.ComposeService, container: Container
 ) -> Iterator[tuple[Path, str]]:
     """Yield the directories on this machine that may have a service's configuration, the likeliest first.
 
@@ -517,7 +519,7 @@ def _candidate_directories(
         yield from ((path / name, f"{path.name}/{name}") for name in _USUAL_SUBDIRECTORIES)
 
 
-def _directories_named_by(locator: _MountLocator, service: compose_file.Service) -> list[str]:
+def _directories_named_by(locator: _MountLocator, service: compose_file.ComposeService) -> list[str]:
     """Return the directories in a container that a service names: in its command, variables and working directory."""
     variable_values = [*service.values, service.directory]
     for file in service.env_files:

@@ -14,7 +14,7 @@ from symphony_doctor.model.names import format_address
 from symphony_doctor.sources.connecting import current_tunnels
 
 
-class Mounted(Struct, frozen=True):
+class ContainerMount(Struct, frozen=True):
     """A mount: its ``target`` in the container, and its ``source`` on this machine or ``why`` it has none."""
 
     target: PurePosixPath
@@ -31,7 +31,7 @@ class Container(Struct, frozen=True):
     """
 
     names: frozenset[str] = frozenset()
-    mounts: tuple[Mounted, ...] = ()
+    mounts: tuple[ContainerMount, ...] = ()
     ports: tuple[tuple[int, str, int], ...] = ()
     own_network: bool = True
     environment: Mapping[str, str] = field(default_factory=dict)
@@ -96,14 +96,14 @@ class AddressMap(Struct, frozen=True):
     containers: dict[str, Container] = field(default_factory=dict)
     hosts: Mapping[str, str] = field(default_factory=dict)
 
-    def is_for_itself(self, directory: str | None, host: str | None) -> bool:
+    def is_remote_loopback(self, directory: str | None, host: str | None) -> bool:
         """Tell whether ``host`` is the loopback of a node on another machine."""
         ssh_address = self.hosts.get(directory or "")
         return ssh_address is not None and ssh_address not in LOOPBACK_HOSTS and host in LOOPBACK_HOSTS
 
     def place(self, directory: str | None, host: str | None, port: int) -> tuple[str, int] | None:
         """Return the address that reaches a node's port from here; ``None`` if it is unknown or unreachable."""
-        if self.is_for_itself(directory, host):
+        if self.is_remote_loopback(directory, host):
             tunnels = current_tunnels()
             is_forwarded = tunnels is not None and tunnels.reaches_loopback(directory or "", port)
             return (self.hosts[directory or ""], port) if is_forwarded else None

@@ -13,9 +13,9 @@ from msgspec import Struct, field
 from msgspec.structs import replace
 
 from symphony_doctor.formats.services.kubernetes_objects import seconds_of
-from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen, State
+from symphony_doctor.model.evidence import Evidence, EvidenceState, Missing, Reason, Seen
 from symphony_doctor.model.kubernetes import ContainerExit, Pod, PodMount, is_persistent
-from symphony_doctor.sources.discovery.container import Container, Mounted
+from symphony_doctor.sources.discovery.container import Container, ContainerMount
 from symphony_doctor.sources.discovery.program import ask
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.remote.container_host import ContainerHost
@@ -23,7 +23,7 @@ from symphony_doctor.sources.remote.container_host import ContainerHost
 _MAX_OUTPUT_BYTES = 4 * 1024 * 1024
 
 
-ITS_OWN_PATHS = (Mounted(PurePosixPath("/"), Path("/")),)
+ITS_OWN_PATHS = (ContainerMount(PurePosixPath("/"), Path("/")),)
 """The mounts of a container whose files are read inside it: every path is as the container has it."""
 
 
@@ -295,7 +295,7 @@ class Docker(Struct, frozen=True):
             filters += ["--filter", f"label={label}"]
         output = self._ask("ps", "--all", *filters, "--format", "{{.Names}}")
         if isinstance(output, str):
-            return replace(Missing.of(Reason.NO_CONNECTION, detail=output), state=State.NOT_ASKED)
+            return replace(Missing.of(Reason.NO_CONNECTION, detail=output), state=EvidenceState.NOT_ASKED)
         names = output.decode("utf-8", "replace").split()
         if not names:
             return Missing.of(Reason.LACKS, detail="container", name=f"service {service}")

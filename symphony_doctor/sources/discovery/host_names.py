@@ -7,7 +7,7 @@ from functools import partial
 from typing import Final
 
 from symphony_doctor.sources.deadline import Deadline, run_in_thread
-from symphony_doctor.sources.nats.finder import brief
+from symphony_doctor.sources.nats.finder import timeout_for_guess
 
 THIS_MACHINE: Final = "this machine"
 
@@ -15,7 +15,10 @@ THIS_MACHINE: Final = "this machine"
 async def names_and_addresses(host: str, seconds: float) -> set[str]:
     """Return a host's name and addresses. A name that does not resolve may be in the user's SSH configuration."""
     try:
-        return {host.lower(), *await run_in_thread(partial(_addresses, host), Deadline.after(brief(seconds)))}
+        return {
+            host.lower(),
+            *await run_in_thread(partial(_addresses, host), Deadline.after(timeout_for_guess(seconds))),
+        }
     except (OSError, UnicodeError):
         return {host.lower()}
 

@@ -8,20 +8,20 @@ from pathlib import Path
 from symphony_doctor.formats.symphony_config import storage_location
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.sources.discovery.on_machine import MachineSearch
-from symphony_doctor.sources.discovery.search import Search
+from symphony_doctor.sources.discovery.search import NodeSearch
 from symphony_doctor.sources.files.reading import read_file
 from symphony_doctor.sources.host.instance import instance_of
 from symphony_doctor.sources.host.machine import LocalMachine
 from symphony_doctor.sources.node.directory import CONFIG_LIMIT, NodeDirectory
 
 
-def find_local(root: Path, home: Path | None, working: Path) -> Search:
+def find_local(root: Path, home: Path | None, working: Path) -> NodeSearch:
     """Find the nodes of this machine below ``root``. ``home`` and ``working`` are not relative to ``root``."""
     hints = [(home / "symphony", "common directory")] if home else []
     return MachineSearch(LocalMachine(root), [*hints, (working, "the current directory")]).result
 
 
-def configuration_of(data: Path) -> Path | None:
+def node_directory_with_data(data: Path) -> Path | None:
     """Return the directory of the node of this machine that keeps its data in ``data``, if there is exactly one."""
     machine = LocalMachine()
     nodes = [found.node for found in find_local(Path("/"), None, Path.cwd()).found]

@@ -6,8 +6,8 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 
 from symphony_doctor.formats.services.command_line import is_server
-from symphony_doctor.model.evidence import Missing, State
-from symphony_doctor.sources.discovery.search import DENIED, FILES, FoundNode, Search
+from symphony_doctor.model.evidence import EvidenceState, Missing
+from symphony_doctor.sources.discovery.search import DENIED, FILES, FoundNode, NodeSearch
 from symphony_doctor.sources.discovery.systemd import SymphonyUnit, units
 from symphony_doctor.sources.host.instance import directories_of, has_configuration
 from symphony_doctor.sources.host.machine import Machine, Process
@@ -25,7 +25,7 @@ class MachineSearch:
     def __init__(self, machine: Machine, hints: Iterable[tuple[Path, str]] = ()) -> None:
         """Run the whole search: systemd's units first, then running processes, then common directories and hints."""
         self._machine = machine
-        self.result = Search(machine.root)
+        self.result = NodeSearch(machine.root)
         self.denied: list[Path] = []
         """directories that may have a configuration, and that this user cannot read"""
         self._denied_guesses: list[Path] = []
@@ -177,7 +177,7 @@ class MachineSearch:
 
     def _is_denied(self, directory: Path) -> bool:
         content = self._machine.files.read_file(directory / FILES[0], CONFIG_LIMIT)
-        return isinstance(content, Missing) and content.state is State.DENIED
+        return isinstance(content, Missing) and content.state is EvidenceState.DENIED
 
 
 def _is_retired(unit: SymphonyUnit, services: list[SymphonyUnit]) -> bool:

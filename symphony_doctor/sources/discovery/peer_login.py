@@ -18,7 +18,7 @@ from symphony_doctor.sources.remote.ssh_client import ssh_command, ssh_environme
 _DEFAULT_PORT: Final = 22
 
 
-def inherited_login(login: SshHost, named: SshHost) -> SshHost:
+def login_for_peers(login: SshHost, named: SshHost) -> SshHost:
     """Return the login for peers. What ``--ssh`` and ``--sudo`` leave open comes from the URL of a named host."""
     return replace(login, user=login.user or named.user, port=login.port or named.port, sudo=login.sudo or named.sudo)
 

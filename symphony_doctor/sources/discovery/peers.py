@@ -15,14 +15,14 @@ from msgspec.structs import replace
 
 from symphony_doctor.formats.nats.addresses import DEFAULT_ROUTE_PORT
 from symphony_doctor.model.configuration import NatsConfig
-from symphony_doctor.model.evidence import Missing, Reason, State
+from symphony_doctor.model.evidence import EvidenceState, Missing, Reason
 from symphony_doctor.model.listeners import LOOPBACK_HOSTS
 from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.names import is_address
 from symphony_doctor.sources.deadline import Deadline, use_daemon_threads
 from symphony_doctor.sources.discovery.host_names import THIS_MACHINE, names_and_addresses
 from symphony_doctor.sources.discovery.on_machine import node_directories_on
-from symphony_doctor.sources.discovery.peer_login import inherited_login, with_configured_login
+from symphony_doctor.sources.discovery.peer_login import login_for_peers, with_configured_login
 from symphony_doctor.sources.discovery.routes import (
     advertised_addresses,
     configured_routes,
@@ -160,7 +160,7 @@ class _PeerSearch:
             *map(Path, USUAL_DIRECTORIES),
         ]
         ssh_hosts = [node.host for node in known if isinstance(node.host, SshHost)]
-        self._login = inherited_login(login, ssh_hosts[0]) if ssh_hosts else login
+        self._login = login_for_peers(login, ssh_hosts[0]) if ssh_hosts else login
         self._entry_host: SshHost | None = None
         """the first host that was named without a directory, and has responded"""
         self._seconds = seconds
@@ -306,6 +306,6 @@ class _PeerSearch:
             # read all files before looking at any, so that they are fetched in one round
             contents = [files.read_file(path / name, CONFIG_LIMIT) for path, name in product(directories, FILES)]
             for content in contents:
-                if isinstance(content, Missing) and content.state is State.DENIED:
+                if isinstance(content, Missing) and content.state is EvidenceState.DENIED:
                     raise UnreachedError(content)
         return directories

@@ -18,7 +18,7 @@ SECONDS: Final = 10.0
 MAX_OUTPUT_BYTES: Final = 64 * 1024 * 1024
 
 
-class Answer(Struct, frozen=True):
+class ProgramOutput(Struct, frozen=True):
     """What a program printed, and the status with which it ended."""
 
     status: int
@@ -28,7 +28,7 @@ class Answer(Struct, frozen=True):
 
 def ask(
     program: str, arguments: tuple[str, ...], environment: Mapping[str, str], title: str, most: int = MAX_OUTPUT_BYTES
-) -> Answer | str:
+) -> ProgramOutput | str:
     """Run a program, and return its exit status and output.
 
     Return an error message instead if it cannot start, takes too long, or prints more than ``most`` bytes. The
@@ -56,4 +56,4 @@ def ask(
                 os.killpg(process.pid, signal.SIGKILL)
     if len(output) > most:
         return f"{title} returned more than {most:,} bytes"
-    return Answer(process.returncode, output, errors.decode("utf-8", "replace"))
+    return ProgramOutput(process.returncode, output, errors.decode("utf-8", "replace"))

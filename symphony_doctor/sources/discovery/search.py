@@ -28,7 +28,7 @@ class FoundNode(Struct, frozen=True):
     why: str
 
 
-class Search(Struct):
+class NodeSearch(Struct):
     """The state of a search. ``root`` is the prefix of every absolute path: ``/``, or a directory in tests.
 
     ``notices`` are messages for the user about the nodes found.

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.formats.services.command_line import config_option, program_of
 from symphony_doctor.formats.services.interpolation import variables_of
-from symphony_doctor.formats.services.systemd_unit import Unit, command_of, parse, specified, split
+from symphony_doctor.formats.services.systemd_unit import UnitFile, command_of, parse, replace_specifiers, split
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.sources.discovery.search import SYMPHONY, directories_in
 from symphony_doctor.sources.files.reading import text_of
@@ -163,17 +163,17 @@ def _template_of(name: str) -> str:
     return f"{prefix}@.service" if at_sign else ""
 
 
-def _program(unit: Unit) -> str:
+def _program(unit: UnitFile) -> str:
     commands = unit.settings.get("ExecStart", ())
     return PurePosixPath(program_of(command_of(commands[0]))).name if commands else ""
 
 
-def _starts_symphony(machine: Machine, unit: Unit) -> bool:
+def _starts_symphony(machine: Machine, unit: UnitFile) -> bool:
     """Tell whether the program of a unit is Symphony, or probably was before it went missing."""
     return SYMPHONY.search(_program(unit)) is not None or _has_lost_program(machine, unit)
 
 
-def _has_lost_program(machine: Machine, unit: Unit) -> bool:
+def _has_lost_program(machine: Machine, unit: UnitFile) -> bool:
     """Tell whether a unit looks like that of a node, except that its program is missing."""
     command = command_of(unit.last("ExecStart"))
     if not command:
@@ -191,7 +191,7 @@ def _enabled_services(machine: Machine, entries: Mapping[Path, Iterable[str]]) -
     return services
 
 
-def _symphony_unit(machine: Machine, unit: Unit, files: tuple[Path, ...], name: str) -> SymphonyUnit:
+def _symphony_unit(machine: Machine, unit: UnitFile, files: tuple[Path, ...], name: str) -> SymphonyUnit:
     """Describe the service ``name`` from its settings, with systemd's specifiers such as ``%i`` expanded.
 
     ``files`` are the unit file and its drop-ins, from which ``unit`` was parsed. In the result, ``is_plain`` means
@@ -205,7 +205,7 @@ def _symphony_unit(machine: Machine, unit: Unit, files: tuple[Path, ...], name: 
     specifiers = _specifiers(name, home)
 
     def expand(text: str) -> str:
-        return specified(text, specifiers)
+        return replace_specifiers(text, specifiers)
 
     # a leading dash marks a directory or a file as optional
     written_directory = expand(unit.last("WorkingDirectory").lstrip("-")) or None
@@ -236,18 +236,18 @@ def _symphony_unit(machine: Machine, unit: Unit, files: tuple[Path, ...], name: 
     )
 
 
-def _starts_bare_symphony(unit: Unit, program: str, instance: str | None) -> bool:
+def _starts_bare_symphony(unit: UnitFile, program: str, instance: str | None) -> bool:
     """Tell whether a unit starts Symphony without an instance, a path or a variable that could select a directory."""
     arguments = command_of(unit.last("ExecStart"))[1:]
     may_name_path = any("/" in argument or "$" in argument for argument in arguments)
     return program == "symphony" and instance is None and not may_name_path
 
 
-def _runs_once(unit: Unit) -> bool:
+def _runs_once(unit: UnitFile) -> bool:
     return unit.last("Type") == "oneshot" and unit.last("RemainAfterExit").lower() not in _TRUE
 
 
-def _needs_working_directory(unit: Unit) -> bool:
+def _needs_working_directory(unit: UnitFile) -> bool:
     """Tell whether the WorkingDirectory must exist: no leading dash makes it optional, and systemd cannot create it."""
     creates_directory = bool(unit.last("StateDirectory") or unit.last("RuntimeDirectory"))
     return unit.last("WorkingDirectory").startswith("/") and not creates_directory
@@ -272,7 +272,7 @@ def _specifiers(name: str, home: str | None) -> dict[str, str]:
 
 
 def _plain_command(
-    unit: Unit, variables: Mapping[str, str], expand_specifiers: Callable[[str], str]
+    unit: UnitFile, variables: Mapping[str, str], expand_specifiers: Callable[[str], str]
 ) -> tuple[str, ...] | None:
     """Return the command in ExecStart with its variables replaced; ``None`` if the unit alone does not decide it."""
     line = expand_specifiers(unit.last("ExecStart"))
@@ -289,7 +289,7 @@ def _plain_command(
     return tuple(command)
 
 
-def _depends_on_more_than_unit(unit: Unit, line: str, variables: Mapping[str, str]) -> bool:
+def _depends_on_more_than_unit(unit: UnitFile, line: str, variables: Mapping[str, str]) -> bool:
     """Tell whether the process may start with other arguments or files than the ExecStart ``line`` shows."""
     has_unknown_variable = any((braced or bare) not in variables for braced, bare in _VARIABLE.findall(line))
     # ExecStartPre may generate a file in /run anew for each start
@@ -306,14 +306,14 @@ def _expand_variables(text: str, variables: Mapping[str, str]) -> str:
     return _VARIABLE.sub(lambda match: variables.get(match[1] or match[2], ""), text)
 
 
-def _has_other_rights(unit: Unit) -> bool:
+def _has_other_rights(unit: UnitFile) -> bool:
     capabilities = " ".join(unit.words("AmbientCapabilities")).upper()
     is_dynamic = unit.last("DynamicUser").lower() in _TRUE
     return is_dynamic or "CAP_DAC_OVERRIDE" in capabilities or "~" in capabilities
 
 
 def _candidate_directories(
-    unit: Unit, working_directory: str | None, variables: Mapping[str, str], expand_specifiers: Callable[[str], str]
+    unit: UnitFile, working_directory: str | None, variables: Mapping[str, str], expand_specifiers: Callable[[str], str]
 ) -> Iterator[tuple[str, str]]:
     """Yield the directories that may have a unit's configuration, best first, each with the setting that names it.
 
@@ -335,7 +335,7 @@ def _candidate_directories(
             yield f"{base}/{name}", setting
 
 
-def _environment(machine: Machine, unit: Unit, expand_specifiers: Callable[[str], str]) -> dict[str, str]:
+def _environment(machine: Machine, unit: UnitFile, expand_specifiers: Callable[[str], str]) -> dict[str, str]:
     """Return the variables of a unit. ``EnvironmentFile`` overrides ``Environment``."""
     variables = {}
     for assignment in map(expand_specifiers, unit.words("Environment")):

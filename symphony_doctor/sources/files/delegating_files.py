@@ -10,7 +10,7 @@ from symphony_doctor.model.evidence import Evidence
 from symphony_doctor.model.jetstream import Disk
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.files.file_system import AccountStreams, FileSystem, Kind, OpenLog
-from symphony_doctor.sources.files.links import Entry
+from symphony_doctor.sources.files.links import PathEntry
 from symphony_doctor.sources.files.tree import Tree
 
 T = TypeVar("T")
@@ -66,7 +66,7 @@ class DelegatingFiles(FileSystem):
         """Return when a file was last written, in Unix seconds."""
         return self.files.written_at(path)
 
-    def entry(self, path: Path) -> Entry | None:
+    def entry(self, path: Path) -> PathEntry | None:
         """Return the type, mode and owner at a path."""
         return self.files.entry(path)
 

@@ -19,7 +19,7 @@ from symphony_doctor.model.evidence import Evidence, Missing, Seen
 from symphony_doctor.model.jetstream import Disk
 from symphony_doctor.sources.deadline import Deadline, run_in_thread
 from symphony_doctor.sources.files import reading as files
-from symphony_doctor.sources.files.links import Entry, local_entry
+from symphony_doctor.sources.files.links import PathEntry, local_entry
 from symphony_doctor.sources.files.tree import Tree, local_tree
 
 T = TypeVar("T")
@@ -147,7 +147,7 @@ class FileSystem(ABC):
         """Return the modification time of a file that was read, in Unix seconds; ``None`` if it is unknown."""
 
     @abstractmethod
-    def entry(self, path: Path) -> Entry | None:
+    def entry(self, path: Path) -> PathEntry | None:
         """Return the type, mode and owner at a path, without following a link; ``None`` if they are unknown."""
 
     def changed_at(self, path: Path) -> float | None:  # noqa: ARG002 - optional
@@ -283,7 +283,7 @@ class LocalFiles(FileSystem):
         except (OSError, ValueError):
             return None
 
-    def entry(self, path: Path) -> Entry | None:
+    def entry(self, path: Path) -> PathEntry | None:
         """Return the type, mode and owner at a path."""
         return local_entry(str(path))
 

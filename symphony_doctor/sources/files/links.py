@@ -22,7 +22,7 @@ _READ: Final = stat.S_IROTH
 _SEARCH: Final = stat.S_IXOTH
 
 
-class Entry(Struct, frozen=True):
+class PathEntry(Struct, frozen=True):
     """An entry of a directory, as ``lstat`` describes it. ``target`` is the content of a link."""
 
     mode: int
@@ -31,17 +31,17 @@ class Entry(Struct, frozen=True):
     target: str = ""
 
 
-def local_entry(path: str) -> Entry | None:
+def local_entry(path: str) -> PathEntry | None:
     """Return the entry at a local path; ``None`` if it is missing or inaccessible."""
     try:
         status = os.lstat(path)
         target = os.readlink(path) if stat.S_ISLNK(status.st_mode) else ""  # noqa: PTH115 - the text as it is written
     except (OSError, ValueError):
         return None
-    return Entry(status.st_mode, status.st_uid, status.st_gid, target)
+    return PathEntry(status.st_mode, status.st_uid, status.st_gid, target)
 
 
-def trusted_target(path: str, home: str, entry_at: Callable[[str], Entry | None]) -> str | None:
+def trusted_target(path: str, home: str, entry_at: Callable[[str], PathEntry | None]) -> str | None:
     """Resolve the symbolic links in an absolute path. Return ``None`` if root must not follow one of them.
 
     Root follows links that only root can change. It also follows links that the node's owner can change, if that user
@@ -80,13 +80,13 @@ def trusted_target(path: str, home: str, entry_at: Callable[[str], Entry | None]
     return resolved if owner is not None and _is_open_to(owner, resolved, home, entry_at) else None
 
 
-def _is_shared(folder: Entry) -> bool:
+def _is_shared(folder: PathEntry) -> bool:
     """Tell whether other users than its owner and root can replace the entries of a directory."""
     is_writable = folder.mode & stat.S_IWOTH or (folder.mode & stat.S_IWGRP and folder.group != 0)
     return bool(is_writable) and not folder.mode & stat.S_ISVTX
 
 
-def _is_open_to(owner: Entry, real: str, home: str, entry_at: Callable[[str], Entry | None]) -> bool:
+def _is_open_to(owner: PathEntry, real: str, home: str, entry_at: Callable[[str], PathEntry | None]) -> bool:
     """Tell whether the owner of a node can read the file at ``real``, or owns the directory there.
 
     That user must also be able to enter each directory above it, up to the first that it shares with ``home``.
@@ -106,7 +106,7 @@ def _is_open_to(owner: Entry, real: str, home: str, entry_at: Callable[[str], En
     return True
 
 
-def _permits(entry: Entry | None, owner: Entry, right: int) -> bool:
+def _permits(entry: PathEntry | None, owner: PathEntry, right: int) -> bool:
     """Tell whether the owner of a node has a right, given as the bit for other users."""
     if entry is None:
         return False

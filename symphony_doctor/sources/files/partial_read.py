@@ -10,7 +10,7 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from symphony_doctor.model.evidence import Missing, Reason, State
+from symphony_doctor.model.evidence import EvidenceState, Missing, Reason
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.files.file_system import FileSystem
 
@@ -21,11 +21,11 @@ _TIMEOUTS: Final = (10, 20, 30, 60, 120, 300, 600, 1200, 1800, 3600)
 """Seconds that are recommended for ``--timeout``."""
 
 
-class RelievedError(Exception):
+class ReaderReplacedError(Exception):
     """The current thread must stop reading: another has replaced it, or the caller has stopped waiting."""
 
 
-class Reading(Struct):
+class CurrentRead(Struct):
     """The ``item`` that one thread is reading. ``since`` is the start (``time.monotonic``), or ``None`` if idle."""
 
     item: tuple[str, ...] = ()
@@ -43,7 +43,7 @@ class PartialRead(ABC):
         """Store the file system, without reading anything."""
         self.files = files
         self.is_complete = False
-        self._reading: Reading | None = None
+        self._reading: CurrentRead | None = None
 
     def read(self) -> None:
         """Read the remaining files in the calling thread, which replaces any thread that is still reading.
@@ -53,7 +53,7 @@ class PartialRead(ABC):
         """
         previous = self._reading
         # each thread has such a record: ``item`` is its file, and ``since`` is set while it waits for that file
-        current = Reading()
+        current = CurrentRead()
         self._reading = current
         self.is_complete = False
         if previous is not None and previous.since is not None:
@@ -62,7 +62,7 @@ class PartialRead(ABC):
             self._read(current)
             # raises RelievedError if this thread was replaced or stopped meanwhile
             self._check(current)
-        except RelievedError:
+        except ReaderReplacedError:
             return
         finally:
             current.since = None
@@ -80,17 +80,17 @@ class PartialRead(ABC):
         return 0.0 if since is None else time.monotonic() - since
 
     @abstractmethod
-    def _read(self, mine: Reading) -> None:
-        """Read the remaining files. Raises ``RelievedError`` between two files."""
+    def _read(self, mine: CurrentRead) -> None:
+        """Read the remaining files. Raises ``ReaderReplacedError`` between two files."""
 
     @abstractmethod
     def _leave_out(self, item: tuple[str, ...]) -> None:
         """Mark an item to be skipped, because reading it hangs."""
 
-    def _check(self, mine: Reading) -> None:
-        """Raise ``RelievedError`` if this thread was replaced or stopped."""
+    def _check(self, mine: CurrentRead) -> None:
+        """Raise ``ReaderReplacedError`` if this thread was replaced or stopped."""
         if self._reading is not mine:
-            raise RelievedError
+            raise ReaderReplacedError
 
 
 async def settle(part: PartialRead, deadline: Deadline) -> None:
@@ -134,7 +134,7 @@ async def settle(part: PartialRead, deadline: Deadline) -> None:
         await asyncio.gather(*readers, return_exceptions=True)
 
 
-def partly(what: str, read: int, total: int, over: Missing | None, seconds: float) -> Missing:
+def why_partly_read(what: str, read: int, total: int, over: Missing | None, seconds: float) -> Missing:
     """Return why only ``read`` of ``total`` files were read. ``what`` is that as text, such as ``3 of 10 files``.
 
     ``over`` is the failure that ended the read after ``seconds``, or ``None`` if only hung files were skipped. After a
@@ -144,10 +144,10 @@ def partly(what: str, read: int, total: int, over: Missing | None, seconds: floa
         return Missing.of(
             Reason.PARTLY_READ, detail=f"{what} were read; the file system does not respond for the others"
         )
-    if over.state is State.INTERRUPTED:
+    if over.state is EvidenceState.INTERRUPTED:
         return replace(over, reason=Reason.PARTLY_READ, detail=f"{what} were read before the interrupt")
     # a longer timeout cannot be recommended, so keep the failure and only add how much was read
-    if over.state is not State.TIMED_OUT or not seconds:
+    if over.state is not EvidenceState.TIMED_OUT or not seconds:
         return replace(over, part=what)
     timeout = _recommended_timeout(read, total, seconds)
     detail = f"{what} were read within {seconds:g} s; use --timeout {timeout}s"

@@ -14,7 +14,7 @@ from symphony_doctor.model.evidence import Evidence, Missing, Seen
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.files.delegating_files import DelegatingFiles
 from symphony_doctor.sources.files.file_system import AccountStreams, FileSystem
-from symphony_doctor.sources.progress import NO_PROGRESS, Progress
+from symphony_doctor.sources.progress import NO_PROGRESS, CollectionProgress
 
 T = TypeVar("T")
 
@@ -22,7 +22,7 @@ _FILES_PER_REPORT: Final = 50
 """Files between two progress reports. A node can have tens of thousands."""
 
 
-def with_read_progress(files: FileSystem, who: str, progress: Progress) -> FileSystem:
+def with_read_progress(files: FileSystem, who: str, progress: CollectionProgress) -> FileSystem:
     """Wrap ``files`` so that reads are reported to ``progress``, unless that is ``NO_PROGRESS``."""
     return files if progress is NO_PROGRESS else _CountingFiles(files, who, progress)
 
@@ -38,7 +38,7 @@ class _Tally(Struct):
 class _CountingFiles(DelegatingFiles):
     """A file system that reports how many files were read, and which share of the accounts is done."""
 
-    def __init__(self, files: FileSystem, who: str, progress: Progress) -> None:
+    def __init__(self, files: FileSystem, who: str, progress: CollectionProgress) -> None:
         super().__init__(files)
         self._who = who
         self._progress = progress

@@ -10,7 +10,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from symphony_doctor.sources.files.links import Entry
+from symphony_doctor.sources.files.links import PathEntry
 
 MAX_IN_TREE: Final = 10_000
 """Entries of one listing, which is enough for about 500 streams."""
@@ -22,7 +22,7 @@ class Tree(Struct, frozen=True):
     The upper levels are listed first. ``is_complete`` is false if the listing was cut off, or a part was unreadable.
     """
 
-    entries: Mapping[str, Entry]
+    entries: Mapping[str, PathEntry]
     is_complete: bool
 
 
@@ -49,12 +49,12 @@ def local_tree(directory: int) -> Tree:
     return Tree(entries, is_complete and len(entries) < MAX_IN_TREE)
 
 
-def _children(directory: int, parent: str, max_entries: int) -> dict[str, Entry]:
+def _children(directory: int, parent: str, max_entries: int) -> dict[str, PathEntry]:
     """Return up to ``max_entries`` entries of the subdirectory ``parent``, by their paths relative to ``directory``.
 
     Links are not followed. ``lost+found``, and entries that vanish meanwhile, are omitted. Raises ``OSError``.
     """
-    children: dict[str, Entry] = {}
+    children: dict[str, PathEntry] = {}
     handle = os.open(parent or ".", os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=directory)
     try:
         with os.scandir(handle) as listing:
@@ -72,5 +72,5 @@ def _children(directory: int, parent: str, max_entries: int) -> dict[str, Entry]
     return children
 
 
-def _entry_of(status: os.stat_result) -> Entry:
-    return Entry(status.st_mode, status.st_uid, status.st_gid)
+def _entry_of(status: os.stat_result) -> PathEntry:
+    return PathEntry(status.st_mode, status.st_uid, status.st_gid)

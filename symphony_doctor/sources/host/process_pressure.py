@@ -22,7 +22,7 @@ from symphony_doctor.sources.host.machine import LocalMachine
 from symphony_doctor.sources.host.reported_processes import processes_of
 from symphony_doctor.sources.node.directory import NodeDirectory
 
-WAIT: Final = 2.0
+MIN_DISK_WAIT_SECONDS: Final = 2.0
 """Shortest wait for a disk that counts, in seconds."""
 
 _MAX_THREADS: Final = 10_000
@@ -52,7 +52,7 @@ def unknown_pressure(why: Missing) -> ProcessPressure:
 def local_pressure(nodes: Iterable[NodeDirectory], machine: LocalMachine) -> dict[str, ProcessPressure]:
     """Return the disk waits, the CPU throttling and the memory of each node's server, by the node's place.
 
-    If a thread is waiting for a disk, this sleeps ``WAIT`` seconds and samples again.
+    If a thread is waiting for a disk, this sleeps ``MIN_DISK_WAIT_SECONDS`` seconds and samples again.
     """
     processes_by_node: dict[str, list[Path]] = {}
     for node in nodes:
@@ -73,13 +73,13 @@ def local_pressure(nodes: Iterable[NodeDirectory], machine: LocalMachine) -> dic
 
 
 def _sample_again(first_sample: Mapping[Path, Mapping[str, str]]) -> dict[Path, dict[str, str]]:
-    """Return the threads of each process that wait for a disk ``WAIT`` seconds after a first sample.
+    """Return the threads of each process that wait for a disk ``MIN_DISK_WAIT_SECONDS`` seconds after a first sample.
 
     Only a thread that waits in both samples counts as blocked. So a process without waiting threads in the first
     sample is not read again, and if there are none at all, this returns at once.
     """
     if any(first_sample.values()):
-        time.sleep(WAIT)
+        time.sleep(MIN_DISK_WAIT_SECONDS)
     return {process: _waiting_threads(process) if threads else {} for process, threads in first_sample.items()}
 
 
@@ -99,7 +99,7 @@ def remote_pressure(report: Evidence[bytes], node: NodeDirectory, known: Collect
     waiting = sum(server.waiting for server in servers)
     threads = sum(server.threads for server in servers)
     return _pressure(
-        Seen(DiskWaits(waiting, threads, WAIT), f"/proc/{servers[0].number}/task"),
+        Seen(DiskWaits(waiting, threads, MIN_DISK_WAIT_SECONDS), f"/proc/{servers[0].number}/task"),
         {f"/proc/{server.number}/cgroup": server.cgroup_lines for server in servers},
     )
 
@@ -129,7 +129,7 @@ def _count_disk_waits(
         # an unchanged count of context switches shows that the thread never woke up
         waiting += sum(before[process].get(thread) == switches for thread, switches in after[process].items())
     threads = sum(len(_threads(process)) for process in processes)
-    return Seen(DiskWaits(waiting, threads, WAIT), f"{processes[0]}/task")
+    return Seen(DiskWaits(waiting, threads, MIN_DISK_WAIT_SECONDS), f"{processes[0]}/task")
 
 
 def _waiting_threads(process: Path) -> dict[str, str]:

@@ -18,11 +18,11 @@ from symphony_doctor.sources.deadline import Deadline, run_in_thread
 from symphony_doctor.sources.kubernetes.discovery import Kubectl, container_of, get_pod
 from symphony_doctor.sources.remote.container_host import ContainerHost, pod_host
 from symphony_doctor.sources.remote.files import RemoteFiles
-from symphony_doctor.sources.remote.script import Status
+from symphony_doctor.sources.remote.script import PathStatus
 from symphony_doctor.sources.remote.session import RemoteSession
 
 _POLL_SECONDS: Final = 0.5
-_ELSEWHERE: Final = Status("x", readable=False)
+_ELSEWHERE: Final = PathStatus("x", readable=False)
 
 
 class DebugPod:
@@ -124,7 +124,7 @@ class VolumeFiles(RemoteFiles):
         """Return false only for a path that is known to be absent."""
         return self._status_of(path) is _ELSEWHERE or super().exists(path)
 
-    def _status(self, verb: str, key: str) -> Status | None:
+    def _status(self, verb: str, key: str) -> PathStatus | None:
         """Return the status of the path ``key``, or ``None`` if it was not fetched yet.
 
         The debug pod shows the node's files only in the shared volumes, and in the directories above a mount. Any other
@@ -154,7 +154,7 @@ class VolumeFiles(RemoteFiles):
     def _refuse_no_directory(self) -> None:
         """Accept any directory: it can be in the image of the node."""
 
-    def _failure(self, status: Status, where: str, expected: str) -> Missing:
+    def _failure(self, status: PathStatus, where: str, expected: str) -> Missing:
         if status is not _ELSEWHERE:
             return super()._failure(status, where, expected)
         why = "is not on a volume that a debug pod can mount. Use --node with a sidecar (POD:CONTAINER)"

@@ -30,7 +30,7 @@ from symphony_doctor.model.evidence import Missing, Reason
 from symphony_doctor.sources.discovery.container import Container
 from symphony_doctor.sources.discovery.docker import ITS_OWN_PATHS, Docker, docker_of, with_running_containers
 from symphony_doctor.sources.discovery.program import ask
-from symphony_doctor.sources.discovery.search import FILES, SYMPHONY, FoundNode, Search, directories_in
+from symphony_doctor.sources.discovery.search import FILES, SYMPHONY, FoundNode, NodeSearch, directories_in
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.remote.container_host import ContainerHost, harmless_line, missing_permission, pod_host
 
@@ -107,12 +107,12 @@ def kubectl_of(environment: Mapping[str, str]) -> Kubectl:
     return Kubectl(shutil.which("kubectl", path=environment.get("PATH", "")), environment)
 
 
-def find_kubernetes(namespace: str, kubectl: Kubectl) -> Search:
+def find_kubernetes(namespace: str, kubectl: Kubectl) -> NodeSearch:
     """Find the nodes in a Kubernetes namespace. Without a name, search the current namespace, and then all of them.
 
     If several namespaces have nodes, none is returned, and a note asks the user to choose one.
     """
-    search = Search(Path("/"))
+    search = NodeSearch(Path("/"))
     candidates = _candidates_in(_list_pods(search, namespace, kubectl))
     for pod, _ in candidates[_MAX_PODS:]:
         search.note(f"pod {pod.metadata.name} was not searched: more than {_MAX_PODS} pods look like Symphony")
@@ -135,7 +135,7 @@ def _candidates_in(pods: Iterable[PodObject]) -> list[_Candidate]:
     return candidates
 
 
-def _nodes_among(candidates: Sequence[_Candidate], search: Search, kubectl: Kubectl) -> Iterator[FoundNode]:
+def _nodes_among(candidates: Sequence[_Candidate], search: NodeSearch, kubectl: Kubectl) -> Iterator[FoundNode]:
     """Yield a node for each pod in which one of the candidate containers has a configuration.
 
     Only the first such container of a pod counts, because a sidecar that reloads the server mounts the same files.
@@ -150,7 +150,7 @@ def _nodes_among(candidates: Sequence[_Candidate], search: Search, kubectl: Kube
 
 
 def _locate_configurations(
-    candidates: Sequence[_Candidate], search: Search, kubectl: Kubectl
+    candidates: Sequence[_Candidate], search: NodeSearch, kubectl: Kubectl
 ) -> Iterator[tuple[_Candidate, _ConfigDirectories | None]]:
     """Yield each container with the directories of its configuration files, or with ``None`` if it has none.
 
@@ -298,7 +298,7 @@ def _mounted_files(mount: VolumeMount, items: object, contents: Mapping[str, byt
             yield mount.mount_path if mount.sub_path else f"{mount.mount_path.rstrip('/')}/{path}", content
 
 
-def _list_pods(search: Search, namespace: str, kubectl: Kubectl) -> tuple[PodObject, ...]:
+def _list_pods(search: NodeSearch, namespace: str, kubectl: Kubectl) -> tuple[PodObject, ...]:
     """Return the pods of the first scope that has any which may be Symphony."""
     scopes = [("--namespace", namespace)] if namespace else [(), ("--all-namespaces",)]
     for scope in scopes:
@@ -335,7 +335,7 @@ def _rank(container: ContainerSpec) -> tuple[bool, bool]:
 
 
 def _search_container(
-    search: Search, kubectl: Kubectl, pod: PodObject, container: ContainerSpec
+    search: NodeSearch, kubectl: Kubectl, pod: PodObject, container: ContainerSpec
 ) -> _ConfigDirectories | None:
     """Run a script in a container to find nats.config and symphony.config.
 

@@ -26,7 +26,7 @@ from symphony_doctor.model.kubernetes import Pod
 from symphony_doctor.sources.deadline import Deadline, run_in_thread
 from symphony_doctor.sources.files.delegating_files import DelegatingFiles
 from symphony_doctor.sources.files.file_system import FileSystem, Kind, OpenLog, UnreachedError
-from symphony_doctor.sources.files.links import Entry
+from symphony_doctor.sources.files.links import PathEntry
 from symphony_doctor.sources.files.reading import too_large
 from symphony_doctor.sources.kubernetes.discovery import Kubectl, container_of, get_pod, mounted_contents
 from symphony_doctor.sources.remote.container_host import ContainerHost
@@ -202,7 +202,7 @@ class MountedFiles(FileSystem):
         """Return ``None``: the API server reports no modification time."""
         return None
 
-    def entry(self, path: Path) -> Entry | None:  # noqa: ARG002 - as all file systems
+    def entry(self, path: Path) -> PathEntry | None:  # noqa: ARG002 - as all file systems
         """Return ``None``: the mode and the owner are unknown."""
         return None
 

@@ -21,7 +21,7 @@ from symphony_doctor.formats.services.kubernetes_objects import (
     objects_of_kind,
 )
 from symphony_doctor.formats.services.stateful_sets import RevisionObject, StatefulSetObject
-from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen, State
+from symphony_doctor.model.evidence import Evidence, EvidenceState, Missing, Reason, Seen
 from symphony_doctor.model.kubernetes import IngressRoute, Pod, PodService
 from symphony_doctor.sources.discovery.docker import docker_of
 from symphony_doctor.sources.kubernetes.discovery import Kubectl, container_of, kubectl_of
@@ -150,7 +150,7 @@ def _zone(pod: PodObject, machines: tuple[MachineObject, ...] | Missing) -> Evid
     """Return the zone of a pod's machine; empty if the cluster has too few zones for the placement to matter."""
     if isinstance(machines, Missing):
         # a role of one namespace cannot grant this, so the diagnosis is complete without it
-        return replace(machines, state=State.NOT_ASKED)
+        return replace(machines, state=EvidenceState.NOT_ASKED)
     zones = {machine.metadata.name: machine.zone for machine in machines if machine.zone}
     has_enough_zones = len(set(zones.values())) >= _ENOUGH_ZONES
     return Seen(zones.get(pod.spec.node_name, "") if has_enough_zones else "", "nodes")

@@ -30,7 +30,7 @@ from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.node_hosts import NodeHosts
 from symphony_doctor.sources.observation import NodeFiles, Observation, ServerAnswers
 from symphony_doctor.sources.reached_nodes import read_certificates
-from symphony_doctor.sources.reading import Reading
+from symphony_doctor.sources.reading import QueryContext
 from symphony_doctor.sources.remote.container_host import ContainerHost, harmless_line, missing_permission
 from symphony_doctor.sources.request import Request
 
@@ -49,7 +49,7 @@ async def query_pods(
     files: Sequence[NodeFiles],
     nodes: Sequence[NodeDirectory],
     hosts: NodeHosts,
-    reading: Reading,
+    reading: QueryContext,
     signers: Signers,
 ) -> list[Observation]:
     """Query all servers, and reach those in pods through forwarded ports.

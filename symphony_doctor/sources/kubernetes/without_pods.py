@@ -11,7 +11,7 @@ from symphony_doctor.model.command import shell_line
 from symphony_doctor.model.container_files import SAME_IN_CHART
 from symphony_doctor.model.evidence import Missing
 from symphony_doctor.model.words import plural
-from symphony_doctor.safety.scaled_down import scale_words
+from symphony_doctor.safety.scaled_down import kubectl_scale_arguments
 from symphony_doctor.sources.discovery.search import SYMPHONY
 from symphony_doctor.sources.kubernetes.discovery import Kubectl
 
@@ -51,7 +51,7 @@ def _advice_lines(workload: StatefulSetObject, kubectl: Kubectl) -> Iterator[str
         return
     # Pods without a claim would start empty, and could outvote the others. A removed pod can have left its claim.
     yield f"Scale it back to its former size; {plural(count, 'pod')} had a claim. {SAME_IN_CHART}:"
-    yield f"  {shell_line('kubectl', '-n', namespace, *scale_words(name, count))}"
+    yield f"  {shell_line('kubectl', '-n', namespace, *kubectl_scale_arguments(name, count))}"
 
 
 def _count_claimed_pods(workload: StatefulSetObject, kubectl: Kubectl) -> int:

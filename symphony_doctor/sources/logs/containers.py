@@ -12,7 +12,7 @@ from symphony_doctor.model.evidence import Evidence, Missing, Reason
 from symphony_doctor.model.log import Log
 from symphony_doctor.sources.child_start import child_process
 from symphony_doctor.sources.deadline import Deadline, run_in_thread
-from symphony_doctor.sources.discovery.program import MAX_OUTPUT_BYTES, Answer
+from symphony_doctor.sources.discovery.program import MAX_OUTPUT_BYTES, ProgramOutput
 from symphony_doctor.sources.logs.files import Mask, read
 from symphony_doctor.sources.logs.outputs import Outputs
 from symphony_doctor.sources.remote.container_host import ContainerHost, container_failure
@@ -70,16 +70,16 @@ async def collect_output(
     return logs
 
 
-def _outputs_as_files(commands: Sequence[tuple[str, ...]], answers: Sequence[Answer | str]) -> dict[Path, bytes]:
+def _outputs_as_files(commands: Sequence[tuple[str, ...]], answers: Sequence[ProgramOutput | str]) -> dict[Path, bytes]:
     """Return the output of each successful command, as if it were a file whose name is the command line."""
     return {
         Path(" ".join(command)): answer.output + answer.errors.encode()
         for command, answer in zip(commands, answers, strict=True)
-        if isinstance(answer, Answer) and not answer.status
+        if isinstance(answer, ProgramOutput) and not answer.status
     }
 
 
-def _why_no_output(host: ContainerHost, failure: Answer | str) -> Missing:
+def _why_no_output(host: ContainerHost, failure: ProgramOutput | str) -> Missing:
     """Return why a command printed no log. ``failure`` is its result, or a message if it could not be started."""
     if isinstance(failure, str):
         return Missing.of(Reason.NO_CONNECTION, host.url, failure)
@@ -101,7 +101,7 @@ def _log_commands(host: ContainerHost, max_lines: int, *, is_first: bool) -> lis
 
 async def _output_of(
     command: tuple[str, ...], environment: Mapping[str, str], title: str, deadline: Deadline
-) -> Answer | str:
+) -> ProgramOutput | str:
     """Run a command, and return its status and the end of its output, or a message if it cannot be started.
 
     Each output counts as progress for the ``deadline``. Raises ``TimeoutError``.
@@ -118,7 +118,7 @@ async def _output_of(
     try:
         async with child_process(command, environment, stderr=asyncio.subprocess.PIPE) as process, deadline.enforced():
             output, errors = await asyncio.gather(receive(process.stdout), receive(process.stderr))
-            return Answer(await process.wait(), output, errors.decode("utf-8", "replace"))
+            return ProgramOutput(await process.wait(), output, errors.decode("utf-8", "replace"))
     except TimeoutError:
         raise  # it is an OSError too
     except OSError as error:

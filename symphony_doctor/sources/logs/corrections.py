@@ -22,7 +22,7 @@ from symphony_doctor.model.log import FatalLine, FatalReason, Log, LogEvent, Log
 from symphony_doctor.model.lookup import items_of
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.files.file_system import MAX_ENTRIES, FileSystem, UnreachedError
-from symphony_doctor.sources.files.links import Entry
+from symphony_doctor.sources.files.links import PathEntry
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.node_hosts import NodeHosts
 from symphony_doctor.sources.observation import NodeFiles
@@ -251,7 +251,7 @@ def _end_of(time: float) -> float:
 
 
 def _has_store_owner_all_rights(
-    store: Entry | None, entries: Mapping[Path, Entry | None], required_rights: Mapping[Path, int]
+    store: PathEntry | None, entries: Mapping[Path, PathEntry | None], required_rights: Mapping[Path, int]
 ) -> bool:
     """Tell whether the server's user has the required rights on all ``entries``. False if that user is unknown.
 
@@ -263,7 +263,7 @@ def _has_store_owner_all_rights(
     return all(_permits(entry, store, required_rights[path]) for path, entry in entries.items() if entry)
 
 
-def _permits(entry: Entry, owner: Entry, rights: int) -> bool:
+def _permits(entry: PathEntry, owner: PathEntry, rights: int) -> bool:
     """Tell whether the owner of the store has some rights, given as the bits for other users."""
     required = rights | _SEARCH if stat.S_ISDIR(entry.mode) else rights & ~_SEARCH
     if entry.user == owner.user:

@@ -46,10 +46,12 @@ def locate(directory: Path, configured: str, files: FileSystem = LOCAL) -> Path 
         candidates = [Path(path)]
     else:
         candidates = [*in_copy(directory, path), Path(path)]
-    return next((candidate for candidate in candidates if files.exists(candidate) or rotated(candidate, files)), None)
+    return next(
+        (candidate for candidate in candidates if files.exists(candidate) or rotated_files(candidate, files)), None
+    )
 
 
-def rotated(path: Path, files: FileSystem = LOCAL) -> tuple[Path, ...]:
+def rotated_files(path: Path, files: FileSystem = LOCAL) -> tuple[Path, ...]:
     """Return the rotated files of a log, the newest first.
 
     Their names are the log's name plus a time or a number, and possibly the suffix of a compression. A later time is
@@ -94,7 +96,7 @@ class LogFile(Struct, frozen=True):
     name: str | None = None
 
 
-async def collect_own(
+async def collect_node_log(
     directory: Path,
     config: Evidence[NatsConfig],
     mask: Mask,
@@ -120,7 +122,7 @@ async def collect_own(
         if path is None or files.kind(path) not in {"file", None}:
             expected = f"in {directory}" if path is None else "a file"
             return Missing.of(Reason.NO_LOG, log_name, f"the log {log_name} from nats.config is not {expected}")
-        return read((path, *rotated(path, files)), mask, deadline, mixed=False, utc=utc, files=files, since=since)
+        return read((path, *rotated_files(path, files)), mask, deadline, mixed=False, utc=utc, files=files, since=since)
 
     try:
         return await files.settle(locate_and_read, deadline)
@@ -314,14 +316,14 @@ def _feed_in_time(
     Give up as soon as no more than ``spare_seconds`` are left. A single file with the newest line first is reversed.
     """
     from symphony_doctor.formats.logs.lines import (  # noqa: PLC0415 - only where there is a log
-        Clock,
+        LogClock,
         has_labels,
         is_newest_first,
         with_labels,
     )
 
     for part in reversed(parts):
-        clock = Clock(UTC if utc else None, part.written_at)
+        clock = LogClock(UTC if utc else None, part.written_at)
         later_blocks = part.blocks(part.offset)
         first_block = next(later_blocks, b"")
         reversed_count = 0

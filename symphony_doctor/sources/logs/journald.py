@@ -72,7 +72,7 @@ async def collect_journald(
         return Missing.of(Reason.LOG_TIMED_OUT, detail=str(name))
 
 
-def _select_entries(unit: str, limits: LogLimits, since: float | None) -> journald.Selection:
+def _select_entries(unit: str, limits: LogLimits, since: float | None) -> journald.JournaldQuery:
     """Choose the entries to request, and the time for them. The ``limits`` do not apply to a history."""
     if since is not None:
         return journald.LONG if unit else journald.KERNEL
@@ -80,7 +80,7 @@ def _select_entries(unit: str, limits: LogLimits, since: float | None) -> journa
     return replace(selection, silent_seconds=math.ceil(limits.silent), output_seconds=math.ceil(limits.output))
 
 
-async def _run_locally(unit: str, selection: journald.Selection, environment: Mapping[str, str]) -> bytes:
+async def _run_locally(unit: str, selection: journald.JournaldQuery, environment: Mapping[str, str]) -> bytes:
     """Run journalctl on this machine, and return its output within the limits of the ``selection``.
 
     The output ends with ``CUT_OFF`` if time ran out. It is empty if journalctl cannot be run.

@@ -42,7 +42,7 @@ class SlowLog(Struct, frozen=True):
         return time.monotonic() - self.ended_at < _RETRY_AFTER
 
 
-class ReadLog(Struct, frozen=True):
+class LogReadResult(Struct, frozen=True):
     """The ``logs`` of a node, with the ``instance`` that wrote them. The times are by ``time.monotonic``."""
 
     logs: Evidence[tuple[Log, ...]]

@@ -11,14 +11,14 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen, State
+from symphony_doctor.model.evidence import Evidence, EvidenceState, Missing, Reason, Seen
 from symphony_doctor.model.log import Log
 from symphony_doctor.model.log_history import EntryKind, History
 from symphony_doctor.model.lookup import items_of
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.logs import files as log_files
 from symphony_doctor.sources.logs.corrections import with_corrections
-from symphony_doctor.sources.logs.limits import LogLimits, ReadLog, SlowLog, log_limits
+from symphony_doctor.sources.logs.limits import LogLimits, LogReadResult, SlowLog, log_limits
 from symphony_doctor.sources.logs.outputs import Outputs
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.node_hosts import NodeHosts
@@ -121,7 +121,7 @@ async def _read_within_limits(
     was_connected = hosts.is_connected(node.place)
     began_at = time.monotonic()
     result = await _read_node_logs(request, node, files, hosts, mask, limits)
-    read = ReadLog(result.logs, files.instance, began_at, time.monotonic())
+    read = LogReadResult(result.logs, files.instance, began_at, time.monotonic())
 
     request.costly_logs.pop(node.place, None)
     if read.is_costly:
@@ -147,7 +147,7 @@ def _recent_slow_read(request: Request, node: NodeDirectory) -> SlowLog | None:
 def _has_timed_out(logs: Evidence[tuple[Log, ...]]) -> bool:
     """Tell whether some logs are missing or incomplete because their read has timed out."""
     failure = logs if isinstance(logs, Missing) else logs.lacking
-    return failure is not None and failure.state is State.TIMED_OUT
+    return failure is not None and failure.state is EvidenceState.TIMED_OUT
 
 
 async def _read_node_logs(
@@ -181,7 +181,7 @@ async def _read_node_logs(
     base = Path(files.log_base or node.directory)
     # Read the file first and journald afterwards. Concurrent reads on another host are sent together, so the file would
     # have to wait for a slow journal.
-    logs = await log_files.collect_own(base, config, mask, deadline, hosts.files(node), since=since)
+    logs = await log_files.collect_node_log(base, config, mask, deadline, hosts.files(node), since=since)
     if not isinstance(files.instance, Seen):
         return _NodeLogs(logs, outputs)
     if files.instance.value.unit or since is not None:
@@ -263,7 +263,7 @@ def _join_file_and_journald(
 ) -> Evidence[tuple[Log, ...]]:
     """Return the ``logfile`` and the log in journald, which has the lines of Symphony itself and those of systemd."""
     if isinstance(journald, Missing):
-        is_late = journald.state is State.TIMED_OUT
+        is_late = journald.state is EvidenceState.TIMED_OUT
         return replace(file, lacking=journald) if is_late and isinstance(file, Seen) else file
     if isinstance(file, Missing):
         return replace(journald, lacking=file)

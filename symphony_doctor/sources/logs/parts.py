@@ -15,7 +15,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from symphony_doctor.formats.encodings import wide_encoding
-from symphony_doctor.formats.logs.lines import Clock, read_line
+from symphony_doctor.formats.logs.lines import LogClock, read_line
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.files import packed
 from symphony_doctor.sources.files.file_system import LOCAL, LogFiles, OpenLog
@@ -49,7 +49,7 @@ def tail_of(path: Path, since: float | None = None, files: LogFiles = LOCAL, lim
     if data is None:
         return None
     if since is not None:
-        data = _lines_since(data, since, Clock(written_at=log.written_at))
+        data = _lines_since(data, since, LogClock(written_at=log.written_at))
     return data.decode("utf-8", "replace")
 
 
@@ -74,7 +74,7 @@ def _read_last_lines(log: OpenLog, limit: int) -> bytes | None:
     return whole_lines
 
 
-def _lines_since(data: bytes, since: float, clock: Clock) -> bytes:
+def _lines_since(data: bytes, since: float, clock: LogClock) -> bytes:
     """Return the data from the first line that was written at ``since`` or later."""
     offset = 0
     for line in data.splitlines(keepends=True):

@@ -15,17 +15,17 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from symphony_doctor.model.access import Means, UsedAccess
-from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen, State
+from symphony_doctor.model.evidence import Evidence, EvidenceState, Missing, Reason, Seen
 from symphony_doctor.sources.discovery.container import AddressMap
 from symphony_doctor.sources.nats.account import query_account
-from symphony_doctor.sources.nats.cluster import Inquiry
+from symphony_doctor.sources.nats.cluster import SystemAccountQuery
 from symphony_doctor.sources.nats.credentials import Credentials, Tls
 from symphony_doctor.sources.nats.extensions import ping_extensions
 from symphony_doctor.sources.nats.finder import ServerFinder
 from symphony_doctor.sources.nats.refusals import refused_logins
 from symphony_doctor.sources.nats.services import cluster_info
 from symphony_doctor.sources.observation import ExtensionAnswers, NodeFiles, Observation, ServerAnswers, ServiceAnswer
-from symphony_doctor.sources.reading import Reading
+from symphony_doctor.sources.reading import QueryContext
 from symphony_doctor.sources.task_group import TaskGroup
 
 _REJECTIONS = frozenset({Reason.CREDENTIALS_REFUSED, Reason.CREDENTIALS_EXPIRED})
@@ -57,7 +57,7 @@ class ServerQuery(Struct, frozen=True):
     files: Sequence[NodeFiles]
     outside: AddressMap
     tls: Tls
-    reading: Reading
+    reading: QueryContext
     seconds: float
     on_answers: Callable[[ServerAnswers], None]
     extensions: tuple[str, ...] = ()
@@ -127,7 +127,9 @@ class ServerQuery(Struct, frozen=True):
         untried_users = self._system_candidates(users)
         while untried_users:
             user = untried_users.pop(0)
-            observations = await Inquiry(self.finder, user, self.reading, self.seconds, self.on_answers).run()
+            observations = await SystemAccountQuery(
+                self.finder, user, self.reading, self.seconds, self.on_answers
+            ).run()
             answers = [observation for observation in observations if isinstance(observation, ServerAnswers)]
             varz_results: list[Evidence[object]] = [answer.server for answer in answers]
             refusals += refused_logins(user, answers)
@@ -217,8 +219,8 @@ class ServerQuery(Struct, frozen=True):
         info = await self.reading.control.do(
             "services", "reading the replica count", self.seconds, query, lambda why: why
         )
-        if not is_required and isinstance(info, Missing) and info.state is not State.INTERRUPTED:
-            info = replace(info, state=State.NOT_ASKED)
+        if not is_required and isinstance(info, Missing) and info.state is not EvidenceState.INTERRUPTED:
+            info = replace(info, state=EvidenceState.NOT_ASKED)
         return [ServiceAnswer(info)]
 
 

@@ -25,7 +25,7 @@ from symphony_doctor.sources.nats.finder import ServerFinder
 from symphony_doctor.sources.nats.own_users import STATZ, STREAM_LIST
 from symphony_doctor.sources.nats.session import Session
 from symphony_doctor.sources.observation import ServerAnswers
-from symphony_doctor.sources.reading import Reading
+from symphony_doctor.sources.reading import QueryContext
 from symphony_doctor.sources.task_group import TaskGroup
 
 _NO_META_LEADER: Final = 10008
@@ -48,7 +48,7 @@ class _Reply(Struct):
     server: _Sender
 
 
-class AccountView(Struct, frozen=True):
+class AccountQueryResult(Struct, frozen=True):
     """The result for one user. ``account`` is empty if no server accepted the user."""
 
     account: str
@@ -57,8 +57,8 @@ class AccountView(Struct, frozen=True):
 
 
 async def query_account(
-    finder: ServerFinder, credentials: Credentials, reading: Reading, seconds: float
-) -> AccountView:
+    finder: ServerFinder, credentials: Credentials, reading: QueryContext, seconds: float
+) -> AccountQueryResult:
     """Return what a user of an ordinary account can see: the servers that respond to a ping, and the streams.
 
     The user logs in to every reachable server, and pings all servers through each connection. A refused login is
@@ -95,11 +95,14 @@ async def query_account(
     account = next((connection.account for connection in connections.values()), "")
     # prefer a list of streams to a failure
     best_listing = min(listings, key=lambda listing: isinstance(listing.streams, Missing), default=None)
-    return AccountView(account, (*servers, *refusals), best_listing)
+    return AccountQueryResult(account, (*servers, *refusals), best_listing)
 
 
 async def _list_streams(
-    connection: Connection, reading: Reading, seconds: float, earlier_tasks: list[asyncio.Task[StreamListing | None]]
+    connection: Connection,
+    reading: QueryContext,
+    seconds: float,
+    earlier_tasks: list[asyncio.Task[StreamListing | None]],
 ) -> StreamListing | None:
     """List the streams of the account, unless one of the ``earlier_tasks`` on other connections soon has them.
 
@@ -118,7 +121,7 @@ async def _list_streams(
     return await _read_all_pages(connection, reading, deadline)
 
 
-async def _read_all_pages(connection: Connection, reading: Reading, deadline: Deadline) -> StreamListing | None:
+async def _read_all_pages(connection: Connection, reading: QueryContext, deadline: Deadline) -> StreamListing | None:
     """Read STREAM.LIST to its end. One failed page fails the listing. Return ``None`` without JetStream."""
     decoder = jsz.JszPages(reading.stream_config)
     offset = 0

@@ -28,13 +28,12 @@ from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.nats.connection import Connection, RefusedError, connect
 from symphony_doctor.sources.nats.credentials import Credentials
 from symphony_doctor.sources.nats.finder import ServerFinder
-from symphony_doctor.sources.nats.in_effect import Response, imports, unsubscribed
+from symphony_doctor.sources.nats.in_effect import InEffectResponse, imports, unsubscribed
 from symphony_doctor.sources.nats.key_owners import connected_owners
 from symphony_doctor.sources.nats.many_accounts import MANY_ACCOUNTS, ResolverSurvey, StoredJwts
 from symphony_doctor.sources.nats.monitoring import Connz
 from symphony_doctor.sources.nats.resolver import (
     account_connections,
-    answering,
     claims_in_use,
     complete_pack,
     deleted_claims,
@@ -42,13 +41,14 @@ from symphony_doctor.sources.nats.resolver import (
     reached_by,
     reply_seconds,
     resolver_accounts,
+    responding_server_ids,
 )
 from symphony_doctor.sources.nats.server import ask
 from symphony_doctor.sources.nats.session import Session
 from symphony_doctor.sources.nats.shortfalls import with_shortfalls
 from symphony_doctor.sources.observation import SYSTEM_ANSWERS, Address, Observation, ResolverPack, ServerAnswers
 from symphony_doctor.sources.progress import INTERRUPTED
-from symphony_doctor.sources.reading import Reading
+from symphony_doctor.sources.reading import QueryContext
 from symphony_doctor.sources.task_group import TaskGroup
 
 _LIST = "$SYS.REQ.CLAIMS.LIST"
@@ -82,7 +82,7 @@ class _Relay(NamedTuple):
     remote_name: str
 
 
-class Inquiry:
+class SystemAccountQuery:
     """A query of every known server and of the servers that their routes lead to, each within ``seconds``.
 
     Each server is queried as soon as it is discovered. An unresponsive server does not delay the others.
@@ -93,7 +93,7 @@ class Inquiry:
         self,
         finder: ServerFinder,
         credentials: Credentials,
-        reading: Reading,
+        reading: QueryContext,
         seconds: float,
         on_answers: AnswersCallback,
     ) -> None:
@@ -149,7 +149,7 @@ class Inquiry:
             for server_id, relay in self._relays().items()
         ]
         # first round of broadcasts, to the servers that have responded so far
-        early_ids = answering(self._early_answers)
+        early_ids = responding_server_ids(self._early_answers)
         # with many accounts, the resolvers are asked last: the streams show which accounts to look up
         postponed_ids = early_ids if self._has_many_accounts else frozenset[str]()
         accounts, clients = await asyncio.gather(self._list_resolver_accounts(postponed_ids), self._count_clients())
@@ -165,7 +165,7 @@ class Inquiry:
         common_jwts = await do("resolvers", "looking up accounts", seconds, self._common_jwts, lambda _: None)
         if common_jwts is not None:
             common_accounts = Seen(frozenset(common_jwts), _LOOKUPS, read_at=time.time())
-            accounts = dict.fromkeys(answering(self._early_answers), common_accounts)
+            accounts = dict.fromkeys(responding_server_ids(self._early_answers), common_accounts)
         elif self._has_many_accounts:
             self._begin_pack(self._connections[0], Deadline.when_stalled(self._extended_seconds))
 
@@ -251,7 +251,7 @@ class Inquiry:
 
         This spares each resolver the costly listing of all its accounts.
         """
-        server_ids = answering(self._early_answers)
+        server_ids = responding_server_ids(self._early_answers)
         connections_to_all = [
             connection for connection in self._connections if server_ids <= reached_by(connection, self._early_answers)
         ]
@@ -289,7 +289,9 @@ class Inquiry:
 
         Nothing is added unless every responding server has listed its resolver. Each JWT is taken from one server only.
         """
-        have_all_listed = all(isinstance(accounts.get(server_id), Seen) for server_id in answering(self._answers))
+        have_all_listed = all(
+            isinstance(accounts.get(server_id), Seen) for server_id in responding_server_ids(self._answers)
+        )
         if not accounts or not have_all_listed:
             return
         resolved_accounts = _in_any_resolver(accounts)
@@ -395,7 +397,7 @@ class Inquiry:
             ask_server = partial(
                 self._connection_to(server_id).ask,
                 server_id,
-                answer=Response,
+                answer=InEffectResponse,
                 understand=lambda response: response,
                 deadline=deadline,
                 is_recorded=False,
@@ -561,7 +563,7 @@ class Inquiry:
         search_deadline = Deadline.after(min(_REFUSAL_SEARCH_SECONDS, deadline.remaining))
         try:
             async with asyncio.timeout(search_deadline.remaining):
-                async for address, greeting in self._finder.greetings.as_they_come(addresses):
+                async for address, greeting in self._finder.greetings.in_arrival_order(addresses):
                     if greeting.server_id != server_id:
                         continue
                     try:

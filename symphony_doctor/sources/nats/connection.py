@@ -18,7 +18,7 @@ from nats.aio.msg import Msg
 
 from symphony_doctor.formats.nats.permissions import Permissions, Subjects
 from symphony_doctor.formats.position import NOT_JSON
-from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen, State
+from symphony_doctor.model.evidence import Evidence, EvidenceState, Missing, Reason, Seen
 from symphony_doctor.model.server import Greeting
 from symphony_doctor.model.server_versions import SYSTEM_RAFTZ
 from symphony_doctor.polling import now
@@ -133,7 +133,7 @@ async def _log_in(
         raise RefusedError(Missing.of(Reason.TIMED_OUT, address, "during the login")) from None
     except Exception as error:  # noqa: BLE001 - the client trusts INFO: any type of value in it can end in any error
         refusal = _login_failure(error, address, credentials)
-        is_cause_certain = refusal.state is State.DENIED or isinstance(error, ssl.SSLCertVerificationError)
+        is_cause_certain = refusal.state is EvidenceState.DENIED or isinstance(error, ssl.SSLCertVerificationError)
         if not is_cause_certain:
             # a full server closes the connection so early that the client may have seen only a reset
             refusal = await early_refusal(address, deadline) or refusal

@@ -42,7 +42,7 @@ _VARIABLES = {
 _CREDENTIAL_FIELDS = frozenset({"user", "password", "token", "creds", "nkey"})
 
 
-class Context(Struct, frozen=True):
+class NatsCliContext(Struct, frozen=True):
     """The servers, credentials and TLS files for a connection. ``credentials`` is ``None`` if none are configured."""
 
     servers: tuple[str, ...]
@@ -73,25 +73,28 @@ class Settings(msgspec.Struct):
 class NatsEnvironment(Struct, frozen=True):
     """The settings from the environment, with the name of the variable or context that each came from."""
 
-    context: Context
+    context: NatsCliContext
     servers_from: str
     credentials_from: str
 
 
 def read_nats_environment(
-    environment: Mapping[str, str], context: str, *, who_is_given: bool = False
+    environment: Mapping[str, str], context: str, *, has_given_credentials: bool = False
 ) -> NatsEnvironment:
     """Merge the ``NATS_*`` variables over the saved ``context`` of the nats command line. Raises ``InputError``.
 
     ``context`` is a name, or empty for none. Credentials in variables replace those of the context as a whole, because
-    a mix would not be valid. With ``who_is_given``, the command line has credentials, and those of both sources are
-    ignored.
+    a mix would not be valid. With ``has_given_credentials``, the command line has credentials, and those of both
+    sources are ignored.
     """
     from_variables = _settings_in_variables(environment)
     from_context = _read_saved_settings(context, environment, "NATS_CONTEXT") if context else Settings()
     credential_field = _login_field(from_variables)
     merged = _merge_settings(
-        from_variables, from_context, has_credential_variable=bool(credential_field), omits_credentials=who_is_given
+        from_variables,
+        from_context,
+        has_credential_variable=bool(credential_field),
+        omits_credentials=has_given_credentials,
     )
 
     # messages name the variable or the context that a setting came from
@@ -136,7 +139,7 @@ def _merge_settings(
     return merged
 
 
-def nats_context(name: str, environment: Mapping[str, str], option: str = "--context") -> Context:
+def nats_context(name: str, environment: Mapping[str, str], option: str = "--context") -> NatsCliContext:
     """Read a saved context, ``nats/context/NAME.json`` below the user's configuration folder; raise ``InputError``."""
     source = f"{option} {name}"
     user_label = f"context {name}"
@@ -177,7 +180,7 @@ def _split_urls(urls: str) -> tuple[str, ...]:
     return tuple(url.strip() for url in urls.split(",") if url.strip())
 
 
-def _validate(settings: Settings, credentials_from: str, tls_from: str, user_label: str) -> Context:
+def _validate(settings: Settings, credentials_from: str, tls_from: str, user_label: str) -> NatsCliContext:
     """Check the files that ``settings`` name, and return the settings as a context.
 
     Raises ``InputError``, which names the file, or its source: ``credentials_from`` or ``tls_from``. ``user_label``
@@ -189,7 +192,7 @@ def _validate(settings: Settings, credentials_from: str, tls_from: str, user_lab
     credentials = _credentials(settings, credentials_from, user_label, tls)
     if credentials is not None:
         credentials = replace(credentials, inbox_prefix=settings.inbox_prefix.removesuffix("."))
-    return Context(_split_urls(settings.url), credentials, tls)
+    return NatsCliContext(_split_urls(settings.url), credentials, tls)
 
 
 def _path(written: str) -> Path | None:

@@ -228,7 +228,7 @@ def _decode_user(text: str) -> jwt.Jwt | str:
         user = jwt.decode(jwt.undecorated(text), "user")
     except jwt.JwtError as error:
         return f"its JWT is not valid ({error.reason.value}: {error.detail})"
-    seeds = nkey.seeds_of(text, nkey.Kind.USER)
+    seeds = nkey.seeds_of(text, nkey.NkeyKind.USER)
     if not seeds:
         return "it contains no user seed"
     if not any(nkey.public_of_seed(seed) == user.subject for seed in seeds):
@@ -257,7 +257,7 @@ def _callbacks_for_file(path: Path, user: Token | None) -> dict[str, Callable[..
         return bytearray(jwt.undecorated(_read_again(path)).strip().encode())
 
     def signature(nonce: str) -> bytes:
-        for seed in nkey.seeds_of(_read_again(path), nkey.Kind.USER):
+        for seed in nkey.seeds_of(_read_again(path), nkey.NkeyKind.USER):
             if user is None or nkey.public_of_seed(seed) == user.subject:
                 return base64.b64encode(nkey.sign(seed, nonce.encode()))
         raise OSError("the credentials file no longer contains the user's seed")
@@ -275,14 +275,14 @@ def _read_again(path: Path) -> str:
 
 def nkey_file(path: Path, option: str = "--nkey") -> Credentials:
     """Check that an nkey file is there, readable and holds the seed of a user; raise ``InputError``."""
-    if not nkey.seeds_of(read_raw(path, option).decode("utf-8", "replace"), nkey.Kind.USER):
+    if not nkey.seeds_of(read_raw(path, option).decode("utf-8", "replace"), nkey.NkeyKind.USER):
         raise InputError(f"{option}: {path} contains no nkey seed. Expected the seed of a user, which begins with SU")
     return Credentials(nkey_file=path, label=str(path))
 
 
 def nkey_seed(path: Path) -> str:
     """Return the seed in a validated nkey file, bare or between BEGIN and END lines. Raises ``OSError``."""
-    seeds = nkey.seeds_of(_read_again(path), nkey.Kind.USER)
+    seeds = nkey.seeds_of(_read_again(path), nkey.NkeyKind.USER)
     if not seeds:
         raise OSError("the nkey file no longer contains a seed")
     return seeds[0]

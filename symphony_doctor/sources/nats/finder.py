@@ -17,7 +17,7 @@ from symphony_doctor.sources.progress import ProgressControl
 from symphony_doctor.sources.task_group import TaskGroup
 
 
-def brief(seconds: float) -> float:
+def timeout_for_guess(seconds: float) -> float:
     """Return the timeout for a port that is only a guess: a firewall may drop its packets in a healthy cluster."""
     return min(seconds, max(1.0, seconds / 5))
 
@@ -70,8 +70,8 @@ class ServerFinder:
     async def _follow(self, address: Address, server_id: str) -> None:
         """Read the greeting at a guessed address, and add it if it is from a new server that fits ``server_id``."""
         try:
-            async with asyncio.timeout(brief(self._seconds)):
-                greeted = await self._read_greeting(address, brief(self._seconds))
+            async with asyncio.timeout(timeout_for_guess(self._seconds)):
+                greeted = await self._read_greeting(address, timeout_for_guess(self._seconds))
         except TimeoutError:
             return  # the failure of a guess is not a result
         is_wanted_server = greeted.server_id is not None and server_id in {"", greeted.server_id}

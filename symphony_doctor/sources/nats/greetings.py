@@ -40,7 +40,7 @@ class Greetings:
         # the task is shared, so a cancelled caller must not cancel it
         return replace(await asyncio.shield(reading), directory=address.directory)
 
-    async def as_they_come(self, addresses: Iterable[Address]) -> AsyncIterator[tuple[str, Greeting]]:
+    async def in_arrival_order(self, addresses: Iterable[Address]) -> AsyncIterator[tuple[str, Greeting]]:
         """Yield each address that responds with its greeting, in the order of arrival."""
         for next_greeting in asyncio.as_completed([self.of(address) for address in addresses]):
             greeted = await next_greeting

@@ -27,21 +27,21 @@ class _Entry(Struct):
     sid: str = ""
 
 
-class Response(Struct):
+class InEffectResponse(Struct):
     """The parts of ACCOUNTZ, SUBSZ and ROUTEZ that are read, at any depth."""
 
-    account_detail: Response | None = None
+    account_detail: InEffectResponse | None = None
     jwt: str = ""
     expired: bool = False
     imports: tuple[_Entry, ...] = ()
-    routes: tuple[Response, ...] | None = ()
+    routes: tuple[InEffectResponse, ...] | None = ()
     remote_id: str = ""
     subscriptions: int = 0
     subscriptions_list: tuple[_Entry, ...] = ()
     subscriptions_list_detail: tuple[_Entry, ...] = ()
 
 
-Ask = Callable[..., Awaitable[Evidence[Response]]]
+Ask = Callable[..., Awaitable[Evidence[InEffectResponse]]]
 
 
 async def imports(ask: Ask, tokens: Sequence[Token], busy: Collection[str]) -> dict[str, tuple[Share, ...]]:
@@ -127,7 +127,7 @@ def _most_suspect_first(streams: Sequence[StreamState], busy: Collection[str]) -
     return sorted(streams, key=priority)
 
 
-async def _routes_with_subscriptions(ask: Ask, routez: Evidence[Response]) -> tuple[Response, ...]:
+async def _routes_with_subscriptions(ask: Ask, routez: Evidence[InEffectResponse]) -> tuple[InEffectResponse, ...]:
     """Request the routes again with their subscriptions. Return none if ``routez`` counts none, or too many."""
     if isinstance(routez, Missing):
         return ()

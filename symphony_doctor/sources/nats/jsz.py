@@ -31,8 +31,8 @@ from symphony_doctor.model.jetstream import (
     StreamState,
     UpstreamState,
 )
-from symphony_doctor.model.retention import LASTING_THRESHOLD, outlasts_client
-from symphony_doctor.sources.nats.monitoring import counted
+from symphony_doctor.model.retention import MIN_DURABLE_THRESHOLD, outlasts_client
+from symphony_doctor.sources.nats.monitoring import clamp_counter
 from symphony_doctor.sources.nats.session import StreamConfigs
 from symphony_doctor.sources.node.stream_configs import StreamConfigReader
 
@@ -242,7 +242,7 @@ def removed(page: JszConsumers) -> Iterator[tuple[str, int]]:
     """Yield the name of each stream, and the number of its sequences up to the last one that have no message."""
     for account in page.account_details or ():
         for stream in account.stream_detail or ():
-            yield stream.name, counted(stream.state.last_seq) - counted(stream.state.messages)
+            yield stream.name, clamp_counter(stream.state.last_seq) - clamp_counter(stream.state.messages)
 
 
 def _consumer(account: str, stream: _ConsumerStream, detail: _ConsumerDetail, group: _StreamCluster) -> Consumer:
@@ -256,10 +256,10 @@ def _consumer(account: str, stream: _ConsumerStream, detail: _ConsumerDetail, gr
         name=detail.name,
         leader=group.leader,
         # the messages that are not delivered yet
-        waiting=counted(detail.num_pending),
-        unacknowledged=counted(detail.num_ack_pending),
+        waiting=clamp_counter(detail.num_pending),
+        unacknowledged=clamp_counter(detail.num_ack_pending),
         limit=max(0, config.max_ack_pending) if needs_acks else 0,
-        acknowledged=counted(detail.ack_floor.stream_seq),
+        acknowledged=clamp_counter(detail.ack_floor.stream_seq),
         has_client=detail.push_bound or detail.num_waiting > 0,
         is_paused=detail.paused,
         active_at=max((time.timestamp() for time in activity_times if time is not None), default=0.0),
@@ -270,10 +270,10 @@ def _consumer(account: str, stream: _ConsumerStream, detail: _ConsumerDetail, gr
         repeated=_min_redeliveries(detail.ack_floor, detail.delivered) if detail.num_ack_pending else 0,
         is_durable=outlasts_client(config.durable_name, config.ack_policy, config.inactive_threshold),
         # the server keeps it for at least an hour without a client
-        is_kept=config.inactive_threshold >= LASTING_THRESHOLD,
+        is_kept=config.inactive_threshold >= MIN_DURABLE_THRESHOLD,
         has_durable_name=bool(config.durable_name),
         is_in_memory=config.mem_storage,
-        num_replicas=counted(config.num_replicas),
+        num_replicas=clamp_counter(config.num_replicas),
         followers=tuple(replica.label for replica in _replicas(group.replicas)),
         delivery=_delivery(detail, stream.state),
     )
@@ -283,20 +283,20 @@ def _delivery(consumer: _ConsumerDetail, stream: _StreamEnd) -> Delivery:
     """Return which messages a consumer selects, and how far it has delivered those of its stream."""
     config = consumer.config
     return Delivery(
-        sequence=counted(consumer.delivered.stream_seq),
-        redelivered=counted(consumer.num_redelivered),
-        max_deliver=counted(config.max_deliver),
+        sequence=clamp_counter(consumer.delivered.stream_seq),
+        redelivered=clamp_counter(consumer.num_redelivered),
+        max_deliver=clamp_counter(config.max_deliver),
         filters=tuple(map(intern, filter(None, (config.filter_subject, *(config.filter_subjects or ()))))),
         policy=intern(config.deliver_policy),
-        stream_end=counted(stream.last_seq),
-        count=counted(consumer.delivered.consumer_seq),
+        stream_end=clamp_counter(stream.last_seq),
+        count=clamp_counter(consumer.delivered.consumer_seq),
     )
 
 
 def _min_redeliveries(acknowledged: _Position, delivered: _Position) -> int:
     """Return a lower bound of redeliveries: the deliveries since the ack floor, minus the messages in that range."""
     deliveries = delivered.consumer_seq - acknowledged.consumer_seq
-    return counted(max(0, deliveries - (delivered.stream_seq - acknowledged.stream_seq)))
+    return clamp_counter(max(0, deliveries - (delivered.stream_seq - acknowledged.stream_seq)))
 
 
 def _unreachable_replicas(consumer: _ConsumerDetail) -> Iterator[str]:
@@ -393,10 +393,10 @@ class JszPages:
             store_dir=first.config.store_dir,
             max_memory=first.config.max_memory,
             max_storage=first.config.max_storage,
-            memory=counted(first.memory),
-            storage=counted(first.storage),
-            reserved_memory=counted(first.reserved_memory),
-            reserved_storage=counted(first.reserved_storage),
+            memory=clamp_counter(first.memory),
+            storage=clamp_counter(first.storage),
+            reserved_memory=clamp_counter(first.reserved_memory),
+            reserved_storage=clamp_counter(first.reserved_storage),
             meta=_meta(first.meta_cluster),
             accounts=tuple(self._accounts),
             streams=tuple(self._streams),
@@ -439,14 +439,14 @@ class JszPages:
             leader=intern(cluster.leader),
             raft_group=intern(stream.stream_raft_group or cluster.raft_group),
             replicas=self._intern_replicas(cluster.replicas or ()),
-            messages=counted(state.messages),
-            stored_bytes=counted(state.bytes),
-            last_sequence=counted(state.last_seq),
+            messages=clamp_counter(state.messages),
+            stored_bytes=clamp_counter(state.bytes),
+            last_sequence=clamp_counter(state.last_seq),
             led_since=cluster.leader_since.timestamp() if cluster.leader_since else 0.0,
-            first_sequence=counted(state.first_seq),
+            first_sequence=clamp_counter(state.first_seq),
             first_at=max(0.0, state.first_ts.timestamp()) if state.first_ts else 0.0,
             last_at=max(0.0, state.last_ts.timestamp()) if state.last_ts else 0.0,
-            consumers=counted(state.consumer_count),
+            consumers=clamp_counter(state.consumer_count),
             api_level=level,
             upstreams=tuple(map(_upstream, upstreams)),
         )
@@ -464,7 +464,7 @@ def _reuse_earlier_sample(stream: StreamState, earlier: Mapping[str, StreamState
 def _upstream(upstream: _Upstream) -> UpstreamState:
     return UpstreamState(
         intern(upstream.name),
-        counted(upstream.lag),
+        clamp_counter(upstream.lag),
         upstream.active / timing.NANOSECONDS if upstream.active >= 0 else -1.0,
         upstream.error.description if upstream.error else None,
     )
@@ -479,8 +479,8 @@ def _meta(meta: _MetaCluster | None) -> MetaView | None:
 
 def _snapshot(snapshot: _MetaSnapshot) -> MetaSnapshot:
     return MetaSnapshot(
-        counted(snapshot.pending_entries),
-        counted(snapshot.pending_size),
+        clamp_counter(snapshot.pending_entries),
+        clamp_counter(snapshot.pending_size),
         max(0.0, snapshot.last_time.timestamp()) if snapshot.last_time else 0.0,
         snapshot.last_duration / timing.NANOSECONDS,
     )
@@ -488,8 +488,8 @@ def _snapshot(snapshot: _MetaSnapshot) -> MetaSnapshot:
 
 def _api_requests(api: _Api, account: str = "") -> ApiRequests:
     # a counter of requests in flight that went below zero is reported as a number near 2**64
-    in_flight = counted(api.inflight) if api.inflight < 2**63 else 0
-    return ApiRequests(counted(api.total or 0), counted(api.errors), in_flight, account)
+    in_flight = clamp_counter(api.inflight) if api.inflight < 2**63 else 0
+    return ApiRequests(clamp_counter(api.total or 0), clamp_counter(api.errors), in_flight, account)
 
 
 def _replicas(replicas: tuple[_ClusterReplica, ...] | None) -> tuple[Replica, ...]:
@@ -500,7 +500,7 @@ def _replicas(replicas: tuple[_ClusterReplica, ...] | None) -> tuple[Replica, ..
             replica.current,
             replica.offline,
             replica.active / timing.NANOSECONDS,
-            counted(replica.lag),
+            clamp_counter(replica.lag),
             intern(replica.peer),
         )
         for replica in sorted(replicas or (), key=lambda replica: replica.name)

@@ -19,7 +19,7 @@ from symphony_doctor.model.names import is_account_key
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.nats.connection import Connection
 from symphony_doctor.sources.nats.resolver import LOOKUP, PACK, request_pack
-from symphony_doctor.sources.reading import Reading
+from symphony_doctor.sources.reading import QueryContext
 
 MANY_ACCOUNTS: Final = 100
 """The list of fewer accounts takes a server only milliseconds."""
@@ -49,7 +49,7 @@ class ResolverSurvey(Struct, frozen=True):
 
     connection: Connection
     servers: int
-    reading: Reading
+    reading: QueryContext
     seconds: float
 
     async def common_jwts(self, accounts: Collection[str], on_disk: Collection[str] = ()) -> StoredJwts | None:

@@ -30,7 +30,7 @@ _DURATION = lazy_pattern(r"(?:(\d{1,9})h)?(?:(\d{1,2})m(?!s))?(\d{1,3}(?:\.\d{1,
 _SECONDS = {"s": 1.0, "ms": 1e-3, "µs": 1e-6, "ns": 1e-9}
 
 
-def counted(number: int) -> int:
+def clamp_counter(number: int) -> int:
     """Clamp a counter to the unsigned 64-bit range. A counter that underflowed on the server stays very large."""
     return number if 0 <= number <= _MAX_UINT64 else min(max(number, 0), _MAX_UINT64)
 
@@ -377,7 +377,9 @@ def raft_logs(raftz: dict[str, dict[str, RaftGroupLog]] | None) -> tuple[RaftLog
     logs = []
     for account, groups in (raftz or {}).items():
         for name, group in groups.items():
-            logs.append(RaftLog(account, name, counted(group.wal.messages), counted(group.wal.stored_bytes)))
+            logs.append(
+                RaftLog(account, name, clamp_counter(group.wal.messages), clamp_counter(group.wal.stored_bytes))
+            )
     return tuple(logs)
 
 

@@ -21,12 +21,12 @@ from symphony_doctor.sources.http_client import NotHttpError, get
 from symphony_doctor.sources.nats import monitoring
 from symphony_doctor.sources.nats.connection import MAX_RECEIVED_BYTES
 from symphony_doctor.sources.nats.credentials import Tls
-from symphony_doctor.sources.nats.finder import ServerFinder, brief
+from symphony_doctor.sources.nats.finder import ServerFinder, timeout_for_guess
 from symphony_doctor.sources.nats.resolver import AccountStatz
 from symphony_doctor.sources.nats.server import ask
 from symphony_doctor.sources.nats.shortfalls import with_shortfalls
 from symphony_doctor.sources.observation import Address, NodeFiles, Record, ServerAnswers
-from symphony_doctor.sources.reading import Reading
+from symphony_doctor.sources.reading import QueryContext
 from symphony_doctor.sources.task_group import TaskGroup
 
 A = TypeVar("A")
@@ -85,7 +85,12 @@ class MonitoringPort:
 
 
 async def query_monitoring_ports(
-    finder: ServerFinder, files: Sequence[NodeFiles], outside: AddressMap, tls: Tls, reading: Reading, seconds: float
+    finder: ServerFinder,
+    files: Sequence[NodeFiles],
+    outside: AddressMap,
+    tls: Tls,
+    reading: QueryContext,
+    seconds: float,
 ) -> list[ServerAnswers]:
     """Query the monitoring port of each server that has greeted, and return the answers of those that respond.
 
@@ -131,7 +136,7 @@ async def query_monitoring_ports(
 
 async def _leads_to_server(port: MonitoringPort, server_id: str, seconds: float) -> bool:
     """Tell whether a port responds quickly, and belongs to the expected server. Its address may be a guess."""
-    deadline = Deadline.after(brief(seconds))
+    deadline = Deadline.after(timeout_for_guess(seconds))
     actual_id = await port.ask(
         server_id, "VARZ", monitoring.Varz, lambda varz: varz.server_id, deadline, is_recorded=False
     )
@@ -139,7 +144,7 @@ async def _leads_to_server(port: MonitoringPort, server_id: str, seconds: float)
 
 
 async def _query_port(
-    port: MonitoringPort, server_id: str, reading: Reading, seconds: float, label: str
+    port: MonitoringPort, server_id: str, reading: QueryContext, seconds: float, label: str
 ) -> ServerAnswers:
     """Query all endpoints of a server, and the number of clients of each account. ``label`` names it in the display."""
     deadline = reading.pacer.deadline(seconds)

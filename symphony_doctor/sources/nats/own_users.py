@@ -48,7 +48,7 @@ LIFETIME: Final = 15 * 60.0
 """Seconds for which a user is valid: longer than ``--watch`` keeps a connection."""
 
 
-class Signer(Struct, frozen=True):
+class UserSigner(Struct, frozen=True):
     """A seed that can sign users of an account, and the file that it is from."""
 
     account: str
@@ -69,8 +69,8 @@ class Signer(Struct, frozen=True):
 class Signers(Struct, frozen=True):
     """The seeds for the system account and for the Symphony account, as far as a node has them."""
 
-    system: Signer | None = None
-    symphony: Signer | None = None
+    system: UserSigner | None = None
+    symphony: UserSigner | None = None
 
     def users(self, lifetime: float) -> tuple[Credentials | None, Credentials | None]:
         """Make the users of a diagnosis: that of the system account, and that of the Symphony account."""
@@ -124,7 +124,7 @@ def _signers_in(node: NodeFiles, symphony_config: bytes) -> Signers:
         seed = signer_in(symphony_config, token, user_signers(token, operators))
         if seed is None:
             continue
-        signer = Signer(account, seed, node.symphony_config.where)
+        signer = UserSigner(account, seed, node.symphony_config.where)
         if account == system_account:
             system_signer = signer
         elif symphony_signer is None:

@@ -22,16 +22,16 @@ from symphony_doctor.model.server import Server
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.nats import monitoring as answers
 from symphony_doctor.sources.nats.connection import Connection
-from symphony_doctor.sources.nats.in_effect import Response
+from symphony_doctor.sources.nats.in_effect import InEffectResponse
 from symphony_doctor.sources.observation import ResolverPack, ServerAnswers
-from symphony_doctor.sources.reading import Reading
+from symphony_doctor.sources.reading import QueryContext
 
 T = TypeVar("T")
 
 PACK = "$SYS.REQ.CLAIMS.PACK"
 LOOKUP = "$SYS.REQ.ACCOUNT.{}.CLAIMS.LOOKUP"
 
-UNRESOLVED = 16
+MAX_SINGLE_LOOKUPS = 16
 """Most accounts that a server is queried about individually."""
 
 _EXPIRY_MARGIN_SECONDS = 60.0
@@ -126,14 +126,14 @@ async def account_connections(
 
 
 async def claims_in_use(
-    connection: Connection, server_id: str, accounts: Iterable[str], reading: Reading, deadline: Deadline
+    connection: Connection, server_id: str, accounts: Iterable[str], reading: QueryContext, deadline: Deadline
 ) -> tuple[Token, ...]:
     """Ask a server for the JWTs that it uses for accounts: it keeps them after the resolvers have removed them."""
     return tuple([token async for token, _ in _loaded_jwts(connection, server_id, accounts, reading, deadline)])
 
 
 async def deleted_claims(
-    connection: Connection, server: Server, accounts: Iterable[str], reading: Reading, deadline: Deadline
+    connection: Connection, server: Server, accounts: Iterable[str], reading: QueryContext, deadline: Deadline
 ) -> tuple[Token, ...]:
     """Ask a server which of some accounts it has deleted: it reports them as expired, although their JWTs are not."""
     latest_server_time = time.time() + server.clock_offset + _EXPIRY_MARGIN_SECONDS
@@ -145,12 +145,12 @@ async def deleted_claims(
 
 
 async def _loaded_jwts(
-    connection: Connection, server_id: str, accounts: Iterable[str], reading: Reading, deadline: Deadline
+    connection: Connection, server_id: str, accounts: Iterable[str], reading: QueryContext, deadline: Deadline
 ) -> AsyncIterator[tuple[Token, bool]]:
     """Yield the JWT of each account that a server has loaded, and whether the server treats it as expired."""
-    for account in sorted(accounts)[:UNRESOLVED]:
+    for account in sorted(accounts)[:MAX_SINGLE_LOOKUPS]:
         response = await connection.ask(
-            server_id, "ACCOUNTZ", Response, lambda answer: answer.account_detail, deadline, account=account
+            server_id, "ACCOUNTZ", InEffectResponse, lambda answer: answer.account_detail, deadline, account=account
         )
         if isinstance(response, Seen) and response.value is not None:
             token = reading.token(response.value.jwt)
@@ -174,7 +174,7 @@ async def _broadcast(
     and reads no Raft heartbeat from that route meanwhile (dirstore.go).
     """
     responses: dict[str, T] = {}
-    expected_ids = answering(asked).difference(skipped_ids)
+    expected_ids = responding_server_ids(asked).difference(skipped_ids)
     deadline = Deadline.when_stalled(seconds)
     # a server behind a broken route does not respond, so leave time to query it on its own connection
     grace_seconds = reply_seconds(seconds)
@@ -210,7 +210,7 @@ def reached_by(connection: Connection, asked: Mapping[str, ServerAnswers]) -> se
     return {connection.server_id, *(route.remote_id for route in routes)}
 
 
-def answering(asked: Mapping[str, ServerAnswers]) -> frozenset[str]:
+def responding_server_ids(asked: Mapping[str, ServerAnswers]) -> frozenset[str]:
     """Return the ids of the servers that answered."""
     return frozenset(key for key, answered in asked.items() if isinstance(answered.server, Seen))
 
@@ -236,7 +236,7 @@ async def request_pack(
     return {account.decode("ascii", "replace"): text for account, _, text in entries}
 
 
-async def fetch_pack(connection: Connection, reading: Reading, deadline: Deadline) -> ResolverPack:
+async def fetch_pack(connection: Connection, reading: QueryContext, deadline: Deadline) -> ResolverPack:
     """Return all account JWTs of one resolver, or the reason why they are unknown.
 
     The JWTs of an earlier sample, or else those in the nodes' files, are offered by their digests. If the resolver has
@@ -265,7 +265,7 @@ async def fetch_pack(connection: Connection, reading: Reading, deadline: Deadlin
 
 
 async def complete_pack(
-    pack: ResolverPack, listed: Collection[str], connection: Connection, reading: Reading
+    pack: ResolverPack, listed: Collection[str], connection: Connection, reading: QueryContext
 ) -> ResolverPack:
     """Look up the JWTs of the ``listed`` accounts that ``pack`` lacks, and return the pack with these added.
 
@@ -275,12 +275,12 @@ async def complete_pack(
     if isinstance(pack.tokens, Missing):
         return pack
     packed_accounts = {token.subject for token in pack.tokens.value}
-    missing_accounts = sorted(filter(is_account_key, set(listed) - packed_accounts))[:UNRESOLVED]
+    missing_accounts = sorted(filter(is_account_key, set(listed) - packed_accounts))[:MAX_SINGLE_LOOKUPS]
     further_tokens = await _look_up_jwts(missing_accounts, connection, reading)
     return ResolverPack(replace(pack.tokens, value=(*pack.tokens.value, *further_tokens)))
 
 
-async def _look_up_jwts(accounts: list[str], connection: Connection, reading: Reading) -> list[Token]:
+async def _look_up_jwts(accounts: list[str], connection: Connection, reading: QueryContext) -> list[Token]:
     """Ask all resolvers for the JWT of each account, for at most a second, and return the JWTs that they have.
 
     Every resolver replies, with empty bytes if it lacks the JWT. Replies are collected until ``any`` of them is not

@@ -20,14 +20,14 @@ from symphony_doctor.model.jetstream import Consumer, JetStream, MetaGroup, Resp
 from symphony_doctor.model.server import ClientLoad, Health, LostClient, RaftLog, Route, Server
 from symphony_doctor.polling import poll
 from symphony_doctor.sources.deadline import Deadline
-from symphony_doctor.sources.files.partial_read import partly
+from symphony_doctor.sources.files.partial_read import why_partly_read
 from symphony_doctor.sources.nats import closed, jsz, responders
 from symphony_doctor.sources.nats import monitoring as answers
 from symphony_doctor.sources.nats.connection import OWN_NAME
 from symphony_doctor.sources.nats.session import KnownConfigs
 from symphony_doctor.sources.observation import ServerAnswers
 from symphony_doctor.sources.pacing import Pacer
-from symphony_doctor.sources.reading import Reading
+from symphony_doctor.sources.reading import QueryContext
 
 A = TypeVar("A")
 V = TypeVar("V")
@@ -89,7 +89,7 @@ class MonitoringTransport(Protocol):
 async def ask(
     transport: MonitoringTransport,
     server_id: str,
-    reading: Reading,
+    reading: QueryContext,
     deadline: Deadline,
     on_early_answers: Callable[[ServerAnswers], None],
     label: str = "",
@@ -159,7 +159,7 @@ async def _health(transport: MonitoringTransport, server_id: str, pacer: Pacer, 
 
 
 async def _read_clients(
-    transport: MonitoringTransport, server_id: str, reading: Reading, deadline: Deadline
+    transport: MonitoringTransport, server_id: str, reading: QueryContext, deadline: Deadline
 ) -> _Clients:
     """Request several pages of CONNZ, and return what they show about the clients of a server.
 
@@ -272,7 +272,7 @@ async def _read_raft_logs(
 
 
 async def _current_jetstream(
-    transport: MonitoringTransport, server_id: str, reading: Reading, deadline: Deadline, label: str
+    transport: MonitoringTransport, server_id: str, reading: QueryContext, deadline: Deadline, label: str
 ) -> Evidence[JetStream]:
     """Return the JetStream state of a server, with its streams and consumers.
 
@@ -335,7 +335,7 @@ async def _applied_index(transport: MonitoringTransport, server_id: str, deadlin
 async def _read_jsz(
     transport: MonitoringTransport,
     server_id: str,
-    reading: Reading,
+    reading: QueryContext,
     deadline: Deadline,
     label: str,
     pages: jsz.JszPages,
@@ -350,7 +350,7 @@ async def _read_jsz(
         number = len(read_pages) + 1
         page_count = max(1, math.ceil(pages.total / PAGE))
         of_total = f" of {page_count}" if number > 1 else ""
-        with reading.control.telling(label, f"reading JSZ page {number}{of_total}"):
+        with reading.control.reporting_activity(label, f"reading JSZ page {number}{of_total}"):
             # the pacer spaces the expensive requests to the servers
             async with reading.pacer.round(("streams", number)):
                 return await transport.ask(
@@ -399,7 +399,7 @@ def _why_incomplete(pages: jsz.JszPages, failure: Missing, deadline: Deadline) -
     else:
         what = f"only the streams of {pages.accounts:,}"
     assumed_total = max(pages.total, 2 * pages.accounts)
-    return partly(f"{what} accounts", pages.accounts, assumed_total, failure, deadline.total)
+    return why_partly_read(f"{what} accounts", pages.accounts, assumed_total, failure, deadline.total)
 
 
 async def _add_consumers(
@@ -407,7 +407,7 @@ async def _add_consumers(
     server_id: str,
     jetstream: JetStream,
     pages: list[_ReadPage],
-    reading: Reading,
+    reading: QueryContext,
     deadline: Deadline,
 ) -> JetStream:
     """Return ``jetstream`` with its consumers. They are requested for those ``pages`` whose streams count any.

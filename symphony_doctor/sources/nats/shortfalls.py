@@ -37,7 +37,7 @@ _Shortfalls: TypeAlias = dict[tuple[str, str], int]
 """The number of lacking messages by stream name and server id, for the replicas that lack any."""
 
 
-class Counts(Struct, frozen=True):
+class RemovalCounts(Struct, frozen=True):
     """One reading of a stream. ``removed`` is by server id. ``acknowledged`` is the least of any consumer."""
 
     removed: Mapping[str, int]
@@ -140,7 +140,7 @@ async def _measure(
     return proven
 
 
-def shortfalls(replicas: Counts, reference: Counts) -> dict[str, int]:
+def shortfalls(replicas: RemovalCounts, reference: RemovalCounts) -> dict[str, int]:
     """Return by server id how many more messages a replica has removed than the ``reference`` allows, if any.
 
     A message counts only if another replica still has it, because the pending count of a consumer can be wrong.
@@ -156,7 +156,7 @@ def shortfalls(replicas: Counts, reference: Counts) -> dict[str, int]:
 
 async def _read_counts(
     transports: Mapping[str, MonitoringTransport], account: str, streams: Iterable[str], deadline: Deadline
-) -> dict[str, Counts]:
+) -> dict[str, RemovalCounts]:
     """Ask all servers at once for an account's JSZ, and return the counts of ``streams`` by name.
 
     A server that does not respond is ignored. A stream is omitted if no server reports a consumer of it.
@@ -180,7 +180,7 @@ async def _read_counts(
         for consumer in jsz.consumers(response.value):
             if consumer.delivery:
                 acknowledged[consumer.stream].append(_acknowledged(consumer, consumer.delivery))
-    return {name: Counts(removed[name], min(acknowledged[name])) for name in streams if name in acknowledged}
+    return {name: RemovalCounts(removed[name], min(acknowledged[name])) for name in streams if name in acknowledged}
 
 
 def _acknowledged(consumer: Consumer, delivery: Delivery) -> int:

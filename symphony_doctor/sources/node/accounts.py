@@ -10,11 +10,11 @@ from typing import Final
 from msgspec.structs import replace
 
 from symphony_doctor.model.accounts import AccountFile
-from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen, State
+from symphony_doctor.model.evidence import Evidence, EvidenceState, Missing, Reason, Seen
 from symphony_doctor.model.identity import Flaw, Token
 from symphony_doctor.sources.files.file_system import MAX_ENTRIES, FileSystem
-from symphony_doctor.sources.files.partial_read import PartialRead, Reading, partly
-from symphony_doctor.sources.node.store import AGAIN
+from symphony_doctor.sources.files.partial_read import CurrentRead, PartialRead, why_partly_read
+from symphony_doctor.sources.node.store import REREAD_AFTER_SECONDS
 from symphony_doctor.sources.node.tokens import TokenReader
 
 SMALL_LIMIT: Final = 1024 * 1024
@@ -63,7 +63,7 @@ class ResolverDirectory(PartialRead):
         total = len(names.value)
         read_count = total - unread_count
         failure = None if self.is_complete else over
-        lacking = partly(f"{read_count:,} of {total:,} account JWTs", read_count, total, failure, seconds)
+        lacking = why_partly_read(f"{read_count:,} of {total:,} account JWTs", read_count, total, failure, seconds)
         return Seen(_with_placeholders(names.value, files_by_name, lacking), str(self.directory), lacking)
 
     def _settled_files(self) -> dict[str, AccountFile | None]:
@@ -87,7 +87,7 @@ class ResolverDirectory(PartialRead):
         disk = self.files.disk(self.directory)
         return disk is not None and disk.mount == str(real_path)
 
-    def _read(self, mine: Reading) -> None:
+    def _read(self, mine: CurrentRead) -> None:
         """List the directory unless that is done, and read the JWTs that are still unread."""
         if not isinstance(self._names, Seen):
             # the listing is never skipped as hung, because nothing can be read without it
@@ -107,12 +107,12 @@ class ResolverDirectory(PartialRead):
             self._files_by_name[name] = self._account_file(name, content)
         self._reread_broken(mine)
 
-    def _reread_broken(self, reading: Reading) -> None:
+    def _reread_broken(self, reading: CurrentRead) -> None:
         """Read the broken and the missing files again after a pause, because a server may have been writing them."""
         first_results = {name: file for name, file in self._files_by_name.items() if _needs_second_read(file)}
         if not first_results:
             return
-        time.sleep(AGAIN)
+        time.sleep(REREAD_AFTER_SECONDS)
         for name, content in self._read_contents(reading, [*first_results]):
             second_result = self._account_file(name, content)
             self._files_by_name[name] = self._unless_changing(first_results[name], second_result)
@@ -126,7 +126,7 @@ class ResolverDirectory(PartialRead):
         tokens = (self._read_token(content.value) for content in contents if isinstance(content, Seen))
         return tuple(token for token in tokens if isinstance(token, Token))
 
-    def _read_contents(self, reading: Reading, names: Sequence[str]) -> Iterator[tuple[str, Evidence[bytes]]]:
+    def _read_contents(self, reading: CurrentRead, names: Sequence[str]) -> Iterator[tuple[str, Evidence[bytes]]]:
         """Yield the name and the content of each file. ``reading`` shows which file is awaited, in case it hangs."""
         contents = iter(self.files.read_files(self.directory, names, SMALL_LIMIT))
         for name in names:
@@ -152,7 +152,7 @@ class ResolverDirectory(PartialRead):
         if second is None or not isinstance(second.token, Flaw) or second == first:
             return second
         why = f"{self.directory / second.name} changed while it was read"
-        return replace(second, token=Flaw(State.CONTRADICTORY.value, why))
+        return replace(second, token=Flaw(EvidenceState.CONTRADICTORY.value, why))
 
 
 def _why_unread(files: tuple[AccountFile, ...]) -> Missing | None:
@@ -161,7 +161,7 @@ def _why_unread(files: tuple[AccountFile, ...]) -> Missing | None:
     if not flaws:
         return None
     why = f"{len(flaws):,} of {len(files):,} account JWTs could not be read: {flaws[0].detail}"
-    return Missing(State(flaws[0].reason), why)
+    return Missing(EvidenceState(flaws[0].reason), why)
 
 
 def _existing_files(files: Iterable[AccountFile | None]) -> tuple[AccountFile, ...]:
@@ -189,4 +189,4 @@ def _needs_second_read(file: AccountFile | None) -> bool:
 
 
 def _has_timed_out(file: AccountFile | None) -> bool:
-    return file is not None and isinstance(file.token, Flaw) and file.token.reason == State.TIMED_OUT.value
+    return file is not None and isinstance(file.token, Flaw) and file.token.reason == EvidenceState.TIMED_OUT.value

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from symphony_doctor.formats.certificates import parse_pem, parse_signers
 from symphony_doctor.formats.position import FormatError
 from symphony_doctor.model.certificate import Certificate, CertificateFile, ClientTls, Port, PortCertificate, RouteTrust
-from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen, State
+from symphony_doctor.model.evidence import Evidence, EvidenceState, Missing, Reason, Seen
 from symphony_doctor.sources.files.file_system import LOCAL, FileSystem
 from symphony_doctor.sources.node.paths import in_copy
 
@@ -83,7 +83,7 @@ def _read_certificate(file: CertificateFile, path: Path, files: FileSystem) -> E
     content = files.read_file(path, _LIMIT)
     if isinstance(content, Missing):
         # in a copied directory, a missing file may still exist on the original machine
-        state = State.UNREADABLE if content.is_absence else content.state
+        state = EvidenceState.UNREADABLE if content.is_absence else content.state
         return replace(content, state=state)
     try:
         return Seen(parse_pem(content.value, str(path)), str(path))

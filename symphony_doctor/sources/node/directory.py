@@ -21,7 +21,7 @@ from symphony_doctor.formats.secrets.harmless import Rule, Shape
 from symphony_doctor.model.accounts import AccountFile
 from symphony_doctor.model.certificate import PortCertificate
 from symphony_doctor.model.configuration import ConfigProblem, NatsConfig, Setting, SymphonyConfig
-from symphony_doctor.model.evidence import NOT_ASKED, Evidence, Missing, Reason, Seen, State
+from symphony_doctor.model.evidence import NOT_ASKED, Evidence, EvidenceState, Missing, Reason, Seen
 from symphony_doctor.model.identity import Flaw, Located, Token
 from symphony_doctor.model.instance import DeniedData, Instance
 from symphony_doctor.model.jetstream import Store, StoreLayout, StreamDirectory, UnusedStore
@@ -34,7 +34,7 @@ from symphony_doctor.sources.node.certificates import locate_client_tls, read_ce
 from symphony_doctor.sources.node.file_access import is_in_container_of_server, may_be_public, read_access
 from symphony_doctor.sources.node.ownership import denied_in_resolver, denied_in_store
 from symphony_doctor.sources.node.paths import NodePaths
-from symphony_doctor.sources.node.store import AGAIN, StoreDirectory, unused_stores
+from symphony_doctor.sources.node.store import REREAD_AFTER_SECONDS, StoreDirectory, unused_stores
 from symphony_doctor.sources.node.store_layout import can_have_layout, layout_of
 from symphony_doctor.sources.node.stream_configs import StreamConfigReader
 from symphony_doctor.sources.node.tokens import TokenReader, token_of
@@ -442,10 +442,10 @@ class NodeReader:
             except FormatError as error:
                 result = Missing.of(Reason.INVALID, str(path), str(error))
             may_be_half_written = isinstance(result, Missing) and (
-                result.is_absence or result.state is State.UNREADABLE
+                result.is_absence or result.state is EvidenceState.UNREADABLE
             )
             if may_be_half_written:
-                time.sleep(AGAIN)
+                time.sleep(REREAD_AFTER_SECONDS)
             if self.files.read_file(path, CONFIG_LIMIT) == content:
                 return result
         return Missing.of(Reason.CHANGING, str(path))

@@ -9,7 +9,7 @@ from typing import Final
 
 from symphony_doctor.model.file_access import FileAccess
 from symphony_doctor.sources.files.file_system import FileSystem
-from symphony_doctor.sources.files.links import Entry
+from symphony_doctor.sources.files.links import PathEntry
 
 _SERVER: Final = re.compile(rb"(?:^|[\0/])(?:symphony|nats-server)\0")
 
@@ -51,7 +51,7 @@ def _is_kubernetes_secret(real_path: Path) -> bool:
     return any(part.startswith("..") for part in real_path.parts)
 
 
-def _can_everybody_enter(directory: Entry | None) -> bool:
+def _can_everybody_enter(directory: PathEntry | None) -> bool:
     """Tell whether a directory is known to give all users the permission to enter it."""
     return directory is not None and bool(directory.mode & stat.S_IXOTH)
 

@@ -13,7 +13,7 @@ from symphony_doctor.model.lookup import items_of
 from symphony_doctor.model.names import is_account_key
 from symphony_doctor.model.restore_points import POINT_PREFIX, UNFINISHED_COPY
 from symphony_doctor.sources.files.file_system import MAX_ENTRIES, FileSystem
-from symphony_doctor.sources.files.links import Entry
+from symphony_doctor.sources.files.links import PathEntry
 from symphony_doctor.sources.files.tree import Tree
 
 _IN_STORE: Final = lazy_pattern(
@@ -45,7 +45,7 @@ def denied_in_store(store: Path, tree: Tree | None, user: int, files: FileSystem
         yield _summarize_denied(store, tree, denied_paths, files)
 
 
-def _blocks_store(store_dir: Entry, store: Path, user: int, files: FileSystem) -> bool:
+def _blocks_store(store_dir: PathEntry, store: Path, user: int, files: FileSystem) -> bool:
     """Tell whether a store_dir of another owner keeps ``user`` from entering it, or from creating a missing store."""
     cannot_enter = not store_dir.mode & (stat.S_IXGRP | stat.S_IXOTH)
     cannot_create_store = not files.exists(store) and _is_denied(store_dir, user)
@@ -72,7 +72,7 @@ def _denied_paths(tree: Tree | None, user: int, *, is_store: bool) -> list[str]:
     return sorted(denied, key=lambda path: (path.count("/"), path))
 
 
-def _is_denied(entry: Entry, user: int) -> bool:
+def _is_denied(entry: PathEntry, user: int) -> bool:
     """Tell whether a user surely cannot write an entry. The bits of the group also show the mask of an ACL."""
     return entry.user != user and not stat.S_ISLNK(entry.mode) and not entry.mode & (stat.S_IWGRP | stat.S_IWOTH)
 

@@ -19,7 +19,7 @@ from symphony_doctor.model.jetstream import Position, Store, StreamDirectory
 from symphony_doctor.model.lookup import items_of
 from symphony_doctor.sources.files.file_system import MAX_ENTRIES, FileSystem
 from symphony_doctor.sources.node.recreated_streams import beginning_of
-from symphony_doctor.sources.node.store import LARGEST_BLOCK, SAMPLE, block_names
+from symphony_doctor.sources.node.store import LARGEST_BLOCK, MAX_SAMPLED_STREAMS, block_names
 from symphony_doctor.sources.observation import NodeFiles
 
 _MAX_BLOCKS: Final = 2
@@ -53,7 +53,7 @@ def with_oldest_messages(node: NodeFiles, files: FileSystem) -> Store:
     """Return the node's store with the oldest message since it began, for a sample of the interest streams."""
     store = node.store.get()
     oldest = []
-    for directory in interest_replicas(node)[:SAMPLE]:
+    for directory in interest_replicas(node)[:MAX_SAMPLED_STREAMS]:
         records = _first_records(Path(directory.path(store.path), "msgs"), files)
         # an earlier message came with a restore or a join, and not through this cluster's Raft log
         record = next((record for record in records if record.at > store.began_at), None)
@@ -62,7 +62,7 @@ def with_oldest_messages(node: NodeFiles, files: FileSystem) -> Store:
     return replace(store, oldest_interest_messages=tuple(oldest))
 
 
-def _first_records(folder: Path, files: FileSystem) -> Iterator[raft_state.Record]:
+def _first_records(folder: Path, files: FileSystem) -> Iterator[raft_state.RaftRecord]:
     """Yield the messages in the first blocks of a stream. A compressed block has none that can be read."""
     for name in block_names(items_of(files.list_directory(folder, MAX_ENTRIES)))[:_MAX_BLOCKS]:
         block = files.read_file(folder / name, LARGEST_BLOCK)

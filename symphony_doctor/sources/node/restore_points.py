@@ -13,7 +13,7 @@ from symphony_doctor.model.restore_points import (
     SECOND_COPIES,
     KeptStream,
     RestorePoint,
-    witness_of,
+    marker_file_name,
 )
 from symphony_doctor.sources.files.file_system import MAX_ENTRIES, FileSystem
 
@@ -61,7 +61,7 @@ def _is_lost_since(point: str, live_directory: str, files: FileSystem) -> bool:
     The doctor leaves a marker file in the live directory, so a directory without it was deleted, even if it exists
     again. A restore point that has been compared with the store keeps only the lost streams.
     """
-    marker_file = f"{live_directory}/{witness_of(point)}"
+    marker_file = f"{live_directory}/{marker_file_name(point)}"
     return point.endswith(COMPARED_SUFFIX) or _is_absent(marker_file, files)
 
 

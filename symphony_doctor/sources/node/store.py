@@ -15,20 +15,20 @@ from msgspec.structs import replace
 
 from symphony_doctor.formats.fstab import MountEntry, mount_entries, mount_unit
 from symphony_doctor.formats.nats import raft_state
-from symphony_doctor.formats.nats.raft_state import Record
+from symphony_doctor.formats.nats.raft_state import RaftRecord
 from symphony_doctor.formats.nats.stream_meta import EncryptedMetaError
 from symphony_doctor.formats.position import FormatError
-from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen, State
+from symphony_doctor.model.evidence import Evidence, EvidenceState, Missing, Reason, Seen
 from symphony_doctor.model.jetstream import Disk, Position, Store, StreamDirectory, UnusedStore
 from symphony_doctor.model.lookup import items_of
 from symphony_doctor.model.names import is_account_key
 from symphony_doctor.model.restore_points import UNFINISHED_COPY, RestorePoint
 from symphony_doctor.sources.files.file_system import MAX_ENTRIES, AccountStreams, FileSystem
-from symphony_doctor.sources.files.partial_read import PartialRead, Reading, partly
+from symphony_doctor.sources.files.partial_read import CurrentRead, PartialRead, why_partly_read
 from symphony_doctor.sources.node.restore_points import read_restore_points, read_second_copies
 from symphony_doctor.sources.node.stream_configs import StreamConfigReader
 
-AGAIN: Final = 0.05
+REREAD_AFTER_SECONDS: Final = 0.05
 """Seconds before a broken file is read again. Writing a file takes less."""
 
 META_LIMIT: Final = 1024 * 1024
@@ -37,7 +37,7 @@ META_LIMIT: Final = 1024 * 1024
 LARGEST_BLOCK: Final = 32 * 1024 * 1024
 """Bytes of a message block: the server's largest default is 8 MB."""
 
-SAMPLE: Final = 20
+MAX_SAMPLED_STREAMS: Final = 20
 """Number of streams whose last message is read. Stores from different times differ in nearly all streams."""
 
 _UNIT_FOLDERS: Final = (
@@ -133,8 +133,8 @@ def unused_store(path: str, files: FileSystem) -> UnusedStore | None:
             streams += ((account, name) for name in names)
     if not streams:
         return None
-    step = max(1, len(streams) // SAMPLE)
-    sample = set(streams[::step][:SAMPLE])
+    step = max(1, len(streams) // MAX_SAMPLED_STREAMS)
+    sample = set(streams[::step][:MAX_SAMPLED_STREAMS])
     positions = []
     for account, name in streams:
         last = last_record(f"{path}/{account}/streams/{name}/msgs", files) if (account, name) in sample else None
@@ -142,7 +142,7 @@ def unused_store(path: str, files: FileSystem) -> UnusedStore | None:
     return UnusedStore(path, tuple(positions))
 
 
-def last_record(folder: str, files: FileSystem) -> Record | None:
+def last_record(folder: str, files: FileSystem) -> RaftRecord | None:
     """Return the last message of a stream, ``None`` where it cannot be read."""
     names = files.list_directory(folder, MAX_ENTRIES)
     for name in reversed(block_names(items_of(names))):
@@ -243,7 +243,9 @@ class StoreDirectory(PartialRead):
         total = len(accounts.value)
         read_count = total - len(incomplete_accounts)
         failure = None if self.is_complete else over
-        lacking = partly(f"the streams of {read_count:,} of {total:,} accounts", read_count, total, failure, seconds)
+        lacking = why_partly_read(
+            f"the streams of {read_count:,} of {total:,} accounts", read_count, total, failure, seconds
+        )
         streams = tuple(self._streams_with_placeholders(accounts.value, streams_by_account))
         return Seen(streams, where, lacking, self._began_at)
 
@@ -266,7 +268,7 @@ class StoreDirectory(PartialRead):
             return self._accounts
         return over or Missing.of(Reason.READ_TIMED_OUT, str(self.path))
 
-    def _read(self, mine: Reading) -> None:
+    def _read(self, mine: CurrentRead) -> None:
         """Read what is still unread: the list of accounts, the directories beside the store, the disk, the streams.
 
         A disk or an account that made earlier attempts hang is skipped.
@@ -305,7 +307,7 @@ class StoreDirectory(PartialRead):
         self._restore_points = tuple(read_restore_points(self.path, neighbours, self.files))
         self._second_copies = tuple(read_second_copies(self.path, neighbours, self.files))
 
-    def _read_disk(self, reading: Reading) -> None:
+    def _read_disk(self, reading: CurrentRead) -> None:
         """Measure the disk of the store, and check its mount. ``reading`` shows the wait, in case the disk hangs."""
         reading.item = ()
         reading.since = time.monotonic()
@@ -381,7 +383,7 @@ class StoreDirectory(PartialRead):
         streams = self._streams_by_account.get(account)
         return streams is not None and not any(map(_is_unread, streams))
 
-    def _read_account(self, reading: Reading, account: str) -> tuple[StreamDirectory, ...] | None:
+    def _read_account(self, reading: CurrentRead, account: str) -> tuple[StreamDirectory, ...] | None:
         """Return the streams of an account; ``None`` if they were not fetched yet.
 
         If they cannot be listed, the result is one entry without a name, which has the reason.
@@ -392,7 +394,7 @@ class StoreDirectory(PartialRead):
         streams = self._open_streams(account, folder)
         reading.since = None
         if isinstance(streams, Missing):
-            if streams.state is State.TIMED_OUT:
+            if streams.state is EvidenceState.TIMED_OUT:
                 return None
             is_unlisted = not streams.is_absence and self.files.kind(self.path / account) == "directory"
             return (StreamDirectory(account, "", None, streams.why),) if is_unlisted else ()
@@ -424,7 +426,7 @@ class StoreDirectory(PartialRead):
         return Seen(AccountStreams(b"", read), folder)
 
     def _parse_streams(
-        self, reading: Reading, account: str, folder: str, streams: AccountStreams
+        self, reading: CurrentRead, account: str, folder: str, streams: AccountStreams
     ) -> Iterator[StreamDirectory]:
         """Read and parse the meta.inf of each stream of an account, and return the streams sorted by name.
 
@@ -456,7 +458,7 @@ class StoreDirectory(PartialRead):
             account for account, streams in self._streams_by_account.items() if any(map(_needs_second_read, streams))
         }
         if broken:
-            time.sleep(AGAIN)
+            time.sleep(REREAD_AFTER_SECONDS)
         for account in broken:
             self._streams_by_account[account] = tuple(self._read_again(self._streams_by_account[account]))
 
@@ -513,7 +515,7 @@ def _stream_directory(
 ) -> StreamDirectory:
     """Describe a stream's directory by the content of its meta.inf, or by the reason why that is missing."""
     if isinstance(meta, Missing):
-        flaw = None if meta.state is State.TIMED_OUT else meta.why  # a timeout is not a flaw of the file
+        flaw = None if meta.state is EvidenceState.TIMED_OUT else meta.why  # a timeout is not a flaw of the file
         return StreamDirectory(account, name, None, flaw)
     try:
         config = read_config(meta, file)

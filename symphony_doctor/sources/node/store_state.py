@@ -49,7 +49,7 @@ from symphony_doctor.sources.node.refilled_streams import (
     with_beginning,
     with_oldest_messages,
 )
-from symphony_doctor.sources.node.store import LARGEST_BLOCK, META_LIMIT, SAMPLE, block_names, unused_store
+from symphony_doctor.sources.node.store import LARGEST_BLOCK, MAX_SAMPLED_STREAMS, META_LIMIT, block_names, unused_store
 from symphony_doctor.sources.node.stream_configs import StreamConfigReader
 from symphony_doctor.sources.observation import NodeFiles, Observation, RouteProbe, ServerAnswers
 
@@ -118,7 +118,11 @@ def _has_doubtful_stream(
     has_unreplicated_stream = any(
         stream.config.is_file and (not stream.raft_group or stream.config.num_replicas == 1) for stream in streams
     )
-    return has_unreplicated_stream or bool(unloaded_in(observations)) or _has_unreported_directory(nodes, streams)
+    return (
+        has_unreplicated_stream
+        or bool(find_unloaded_streams(observations))
+        or _has_unreported_directory(nodes, streams)
+    )
 
 
 def _has_unreported_directory(nodes: Iterable[NodeFiles], reported: Iterable[StreamState]) -> bool:
@@ -132,7 +136,7 @@ def _server_answers(observations: Iterable[Observation]) -> list[ServerAnswers]:
     return [observation for observation in observations if isinstance(observation, ServerAnswers)]
 
 
-def unloaded_in(observations: Iterable[Observation]) -> set[tuple[str, str]]:
+def find_unloaded_streams(observations: Iterable[Observation]) -> set[tuple[str, str]]:
     """Return the streams that the health check of any server misses, and of which no server knows a leader."""
     answers = _server_answers(observations)
     missed = set(chain.from_iterable(missed_streams(answer.health) for answer in answers))
@@ -490,7 +494,7 @@ def _read_position(store: Store, account: str, stream: str, files: FileSystem) -
     return Position(account, stream, last.sequence, last.at) if last is not None else None
 
 
-def _last_or_empty(folder: str, files: FileSystem) -> raft_state.Record | None:
+def _last_or_empty(folder: str, files: FileSystem) -> raft_state.RaftRecord | None:
     """Return the last record of a stream or a Raft log: sequence 0 if it is empty, ``None`` if it is unreadable."""
     names = files.list_directory(folder, MAX_ENTRIES)
     if isinstance(names, Missing):
@@ -501,7 +505,7 @@ def _last_or_empty(folder: str, files: FileSystem) -> raft_state.Record | None:
             return None
         if (last := raft_state.last_record(block.value)) is not None:
             return last
-    return raft_state.Record(0, 0.0, b"")
+    return raft_state.RaftRecord(0, 0.0, b"")
 
 
 def _node_with_majority_state(nodes: Iterable[NodeFiles]) -> list[NodeFiles]:
@@ -585,7 +589,9 @@ def _with_unassigned_positions(assigned: Container[_StreamKey], node: NodeFiles,
         if stream.name and key not in assigned and key not in already_read:
             candidates.append(stream)
     candidates.sort(key=lambda stream: stream.name in SYSTEM_BUCKETS)
-    positions = (_read_position(store, stream.account, stream.name, files) for stream in candidates[:SAMPLE])
+    positions = (
+        _read_position(store, stream.account, stream.name, files) for stream in candidates[:MAX_SAMPLED_STREAMS]
+    )
     return replace(store, positions=(*store.positions, *filter(None, positions)))
 
 
@@ -739,7 +745,7 @@ def _sample_replicated_streams(nodes: Iterable[NodeFiles], required: Container[_
     if len(listings) <= 1:
         return []
     shared = _streams_in_several_stores(listings)
-    step = max(1, len(shared) // SAMPLE)
+    step = max(1, len(shared) // MAX_SAMPLED_STREAMS)
     return [shared[key] for index, key in enumerate(sorted(shared)) if index % step == 0 or key in required]
 
 
@@ -755,7 +761,7 @@ def _streams_in_several_stores(listings: Iterable[Iterable[StreamDirectory]]) ->
     return {key: stream for key, stream in directories.items() if store_counts[key] > 1}
 
 
-async def with_unused(
+async def with_unused_stores(
     nodes: Sequence[NodeFiles], file_systems: Mapping[str, FileSystem], deadline: Deadline
 ) -> list[NodeFiles]:
     """Add the stores that logs name but nats.config does not, because the streams may be there."""

@@ -156,13 +156,13 @@ def container_failure(host: ContainerHost, where: str, printed: str, status: int
     # a shell's exit statuses for a program that cannot be executed, or is not found
     elif status in {126, 127} or "executable file not found" in lower or "no such file or directory" in lower:
         alternative = "--debug-pods busybox" if host.is_pod else "--node with the directory of its volume"
-        return Missing.of(Reason.NO_SHELL, where, alternative + quoted(host.program, printed))
+        return Missing.of(Reason.NO_SHELL, where, alternative + quote_error_output(host.program, printed))
     elif "connection to the server" in lower or "unable to connect to the server" in lower:
         why = "the Kubernetes API server does not respond. Try `kubectl cluster-info`"
     else:
         status_text = "" if status is None else f" ({host.program} exit status {status})"
         why = f"the connection was lost{status_text}. Try `{host.command} true`"
-    return Missing.of(Reason.NO_CONNECTION, where, why + quoted(host.program, printed))
+    return Missing.of(Reason.NO_CONNECTION, where, why + quote_error_output(host.program, printed))
 
 
 def missing_permission(where: str, printed: str) -> Missing | None:
@@ -175,7 +175,7 @@ def missing_permission(where: str, printed: str) -> Missing | None:
     return Missing.of(Reason.KUBERNETES_PERMISSION, where, permission)
 
 
-def quoted(program: str, text: str) -> str:
+def quote_error_output(program: str, text: str) -> str:
     """Return the end of a program's error output as `` (program: text)``, or an empty string without output."""
     line = harmless_line(text)
     return f" ({program}: {line})" if line else ""

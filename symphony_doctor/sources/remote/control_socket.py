@@ -23,14 +23,14 @@ _REQUEST_ID: Final = 1
 _NUMBER: Final = struct.Struct(">I")
 
 
-class Forwarded(Struct, frozen=True):
+class ForwardedConnection(Struct, frozen=True):
     """A forwarded connection. ``data`` carries its bytes. The master ends it when ``control`` is closed."""
 
     data: socket.socket
     control: socket.socket
 
 
-async def request_forwarding(control_path: Path, host: str, port: int) -> Forwarded | None:
+async def request_forwarding(control_path: Path, host: str, port: int) -> ForwardedConnection | None:
     """Ask the control master at ``control_path`` to connect from the SSH server to an address.
 
     Return the connection, or ``None`` if the server cannot or may not connect. The connection is a pair of unnamed
@@ -63,7 +63,7 @@ async def request_forwarding(control_path: Path, host: str, port: int) -> Forwar
             return None
         # success: the caller owns both sockets, so they must not be closed here
         unless_opened.pop_all()
-        return Forwarded(data, control)
+        return ForwardedConnection(data, control)
 
 
 async def _connect(control: socket.socket, path: Path) -> None:

@@ -22,14 +22,14 @@ from symphony_doctor.sources.discovery.docker import Docker, docker_of
 from symphony_doctor.sources.files.file_system import FileSystem, UnreachedError
 from symphony_doctor.sources.files.packed import SUFFIXES
 from symphony_doctor.sources.remote.files import RemoteFiles
-from symphony_doctor.sources.remote.script import FILE_LIMIT, HostFacts, LogEnd, Query, Status
+from symphony_doctor.sources.remote.script import FILE_LIMIT, HostFacts, LogEnd, PathStatus, Query
 from symphony_doctor.sources.remote.session import LIMIT, RemoteSession
 
 _MAX_CACHED_BYTES: Final = 16 * 1024
 """Bytes up to which a file is kept when its directory is listed."""
 
 _MAX_LINKS: Final = 20
-_UNKNOWN: Final = Status("x", readable=False)
+_UNKNOWN: Final = PathStatus("x", readable=False)
 _NOT_FOUND_MESSAGES: Final = (b"Could not find the file", b"No such container:path", b"not a directory")
 
 
@@ -82,7 +82,7 @@ class DockerFiles(RemoteFiles):
         # without a shell, the tar archives of docker cp answer the queries
         await run_in_thread(partial(self._archives.answer, self.facts, asks, deadline), deadline)
 
-    def _failure(self, status: Status, where: str, expected: str) -> Missing:
+    def _failure(self, status: PathStatus, where: str, expected: str) -> Missing:
         if self._archives is None or status.readable:
             return super()._failure(status, where, expected)
         why = f"docker cp cannot read it, or it exceeds {LIMIT:,} bytes. Use --node with the directory of its volume"
@@ -155,7 +155,7 @@ class _Archives:
             entry = self._entry(real)
             parent, name = posixpath.split(path)
             is_link = real != posixpath.join(self._real_path(parent), name)
-            status = Status(_kind(entry), link=is_link)
+            status = PathStatus(_kind(entry), link=is_link)
             size = entry.size if entry is not None else None
             # the kind "d" is a directory, and "f" a regular file. `_names` caches the listings
             if wants_listing and status.kind == "d" and real not in self._names:
@@ -163,7 +163,7 @@ class _Archives:
             if wants_content and entry is not None and status.kind == "f":
                 self._add_content(facts, path, real, entry)
         except _CopyError:
-            status = Status(status.kind, readable=False)
+            status = PathStatus(status.kind, readable=False)
         _record_status(facts, path, status)
         facts.real[path] = real
         facts.sizes[path] = size
@@ -189,11 +189,11 @@ class _Archives:
             real = self._real_path(path)
             entry = self._entry(real)
             if entry is None or not entry.isreg():
-                return LogEnd(Status(_kind(entry)), 0, 0, 0.0, b"")
+                return LogEnd(PathStatus(_kind(entry)), 0, 0, 0.0, b"")
             content = b"" if path.endswith(SUFFIXES) and entry.size > budget else self._copy_end(real, budget)
         except _CopyError:
             return LogEnd(_UNKNOWN, 0, 0, 0.0, b"")
-        return LogEnd(Status("f"), hash(real), max(entry.size, len(content)), float(entry.mtime), content)
+        return LogEnd(PathStatus("f"), hash(real), max(entry.size, len(content)), float(entry.mtime), content)
 
     def _real_path(self, path: str) -> str:
         """Resolve the symbolic links in a path, one component at a time. Raises ``_CopyError``, also for a loop."""
@@ -309,7 +309,7 @@ class _Archives:
                 process.kill()
 
 
-def _record_status(facts: HostFacts, path: str, status: Status) -> None:
+def _record_status(facts: HostFacts, path: str, status: PathStatus) -> None:
     """Record the status of a path, unless that would turn an unreadable path into a readable one.
 
     A directory that could not be listed would otherwise look empty after a later query for its status alone.

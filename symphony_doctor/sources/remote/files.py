@@ -17,7 +17,7 @@ from itertools import islice
 from pathlib import Path
 from typing import Final, TypeVar
 
-from symphony_doctor.formats.logs.journald import RECENT, Selection
+from symphony_doctor.formats.logs.journald import RECENT, JournaldQuery
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
 from symphony_doctor.model.jetstream import Disk
 from symphony_doctor.sources.deadline import Deadline, run_in_thread
@@ -29,7 +29,7 @@ from symphony_doctor.sources.files.file_system import (
     UnreachedError,
     log_in_memory,
 )
-from symphony_doctor.sources.files.links import Entry, trusted_target
+from symphony_doctor.sources.files.links import PathEntry, trusted_target
 from symphony_doctor.sources.files.reading import link_error, too_large
 from symphony_doctor.sources.files.tree import Tree
 from symphony_doctor.sources.remote.script import (
@@ -37,14 +37,14 @@ from symphony_doctor.sources.remote.script import (
     MAX_PROCESSES,
     AnswerError,
     HostFacts,
+    PathStatus,
     Query,
     ServerProcess,
-    Status,
     add_answers,
     request,
     round_of,
 )
-from symphony_doctor.sources.remote.session import Answering, RemoteSession
+from symphony_doctor.sources.remote.session import QuerySession, RemoteSession
 
 T = TypeVar("T")
 
@@ -81,7 +81,7 @@ class _CacheMissError(Exception):
 class RemoteFiles(FileSystem):
     """Cache of the files below a node's ``directory`` on a host, and of others that its configuration names."""
 
-    def __init__(self, session: Answering, directory: Path, where: str, *, by_root: bool = False) -> None:
+    def __init__(self, session: QuerySession, directory: Path, where: str, *, by_root: bool = False) -> None:
         """Start with an empty cache. ``where`` names the node in messages. With ``by_root``, root reads the files."""
         self.session = session
         self.directory = str(directory)
@@ -202,7 +202,7 @@ class RemoteFiles(FileSystem):
         """Return when a file that was read was last written, by the clock of its host."""
         return self.facts.written.get(self._key(path) or "")
 
-    def entry(self, path: Path) -> Entry | None:
+    def entry(self, path: Path) -> PathEntry | None:
         """Return the type, mode and owner at a path."""
         return self._fact("O", self._key(path), self.facts.entries)
 
@@ -250,7 +250,7 @@ class RemoteFiles(FileSystem):
             self._want(Query("V"))
         return self.facts.processes or ()
 
-    def journald(self, unit: str, selection: Selection = RECENT) -> bytes:
+    def journald(self, unit: str, selection: JournaldQuery = RECENT) -> bytes:
         """Return the newest entries of a unit, or of the kernel, from journald on the host."""
         return self._text(Query(selection.verb, unit, seconds=(selection.silent_seconds, selection.output_seconds)))
 
@@ -380,7 +380,7 @@ class RemoteFiles(FileSystem):
 
     def _refuse_no_directory(self) -> None:
         """Raise ``UnreachedError`` if the node directory is missing. That is a typo in the URL, not an empty node."""
-        kind = self.facts.status.get(self.directory, Status("d")).kind
+        kind = self.facts.status.get(self.directory, PathStatus("d")).kind
         if kind not in "dx":
             what = f"is {_KINDS[kind]}" if kind in _KINDS else "does not exist"
             why = f"the path {what}. Expected a node's Symphony directory with symphony.config"
@@ -451,17 +451,17 @@ class RemoteFiles(FileSystem):
         """Return a path without links, as the host resolves it; ``None`` until that was fetched."""
         return self._fact("C", key, self.facts.real)
 
-    def _status(self, verb: str, key: str) -> Status | None:
+    def _status(self, verb: str, key: str) -> PathStatus | None:
         """Return a path's status once the query ``verb`` was answered for it. Until then, ask and return ``None``."""
         if "\n" in key:
-            return Status("n")
+            return PathStatus("n")
         answered_paths = {"R": self.facts.read, "L": self.facts.names.keys(), "P": self.facts.status.keys()}[verb]
         if key not in answered_paths:
             self._want(Query(verb, key))
             return None
         return self.facts.status.get(key)
 
-    def _status_of(self, path: Path | str) -> Status | None:
+    def _status_of(self, path: Path | str) -> PathStatus | None:
         key = self._key(path)
         return self._status("P", key) if key is not None else None
 
@@ -515,7 +515,7 @@ class RemoteFiles(FileSystem):
         if not is_trusted:
             self._untrusted_links[link] = target
 
-    def _cached_entry(self, unfetched: list[str], path: str) -> Entry | None:
+    def _cached_entry(self, unfetched: list[str], path: str) -> PathEntry | None:
         """Return the entry at a path; add the path to ``unfetched`` if the host was not asked for it yet."""
         if path not in self.facts.entries and "\n" not in path:
             unfetched.append(path)
@@ -555,7 +555,7 @@ class RemoteFiles(FileSystem):
         if status is not None and status.link:
             self._check_link(first_entry)
 
-    def _failure(self, status: Status, where: str, expected: str) -> Missing:
+    def _failure(self, status: PathStatus, where: str, expected: str) -> Missing:
         """Return why a path with this status cannot be read as the ``expected`` type, such as ``a file``."""
         if status.kind in _ABSENT_KINDS:
             return Missing.of(Reason.NOT_FOUND, where)

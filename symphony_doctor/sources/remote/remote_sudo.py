@@ -92,7 +92,7 @@ def note_success(host: RemoteHost) -> None:
         _hosts.without_password.add(host.url)
 
 
-def sudo_obstacle(host: SshHost, errors: str) -> str:
+def describe_sudo_failure(host: SshHost, errors: str) -> str:
     """Return why sudo has failed on a host with the error output ``errors``, and what to do."""
     if earlier_failure := _hosts.failures.get(host.url):
         return earlier_failure
@@ -247,6 +247,6 @@ def _try_password(host: SshHost, environment: Mapping[str, str], password: str) 
         _hosts.failures[host.url] = f"the connection was lost while sudo checked the password: {harmless_line(errors)}"
     # the user may not use sudo at all, so the password is not at fault
     elif "sudoers" in errors or "not allowed" in errors:
-        _hosts.failures[host.url] = sudo_obstacle(host, errors)
+        _hosts.failures[host.url] = describe_sudo_failure(host, errors)
     else:
         _hosts.failures[host.url] = _REJECTED

@@ -61,7 +61,7 @@ from symphony_doctor.formats.logs import journald
 from symphony_doctor.formats.services.process_start import start_time
 from symphony_doctor.model.jetstream import Disk
 from symphony_doctor.sources.files.file_system import device_of, inode_of, shared_directory
-from symphony_doctor.sources.files.links import Entry
+from symphony_doctor.sources.files.links import PathEntry
 from symphony_doctor.sources.files.packed import packing_of
 from symphony_doctor.sources.files.tree import MAX_IN_TREE, Tree
 
@@ -306,7 +306,7 @@ class Query(Struct, frozen=True):
             yield f"{self.verb} {self.path}"
 
 
-class Status(Struct, frozen=True):
+class PathStatus(Struct, frozen=True):
     """The status of a path. ``kind`` is a letter from the function ``what`` of the script."""
 
     kind: str
@@ -317,7 +317,7 @@ class Status(Struct, frozen=True):
 class LogEnd(Struct, frozen=True):
     """The end of a log. ``content`` has the last bytes of a file of ``size`` bytes."""
 
-    status: Status
+    status: PathStatus
     inode: int
     size: int
     written_at: float
@@ -343,10 +343,10 @@ class ServerProcess(Struct, frozen=True):
 class HostFacts(Struct):
     """All that is known of the host's files, by absolute path."""
 
-    status: dict[str, Status] = field(default_factory=dict)
+    status: dict[str, PathStatus] = field(default_factory=dict)
     names: dict[str, tuple[tuple[str, str], ...]] = field(default_factory=dict)
     real: dict[str, str] = field(default_factory=dict)
-    entries: dict[str, Entry | None] = field(default_factory=dict)
+    entries: dict[str, PathEntry | None] = field(default_factory=dict)
     trees: dict[str, Tree | None] = field(default_factory=dict)
     changed: dict[str, float | None] = field(default_factory=dict)
     sizes: dict[str, int | None] = field(default_factory=dict)
@@ -482,13 +482,13 @@ def _block(reader: io.BytesIO) -> bytes:
     return b"".join(os.fsencode(line) + b"\n" for line in iter(partial(_line, reader), "."))
 
 
-def _status(text: str) -> Status:
+def _status(text: str) -> PathStatus:
     if not re.fullmatch(r"[dfpscblnotx][r-][l-]", text):
         raise AnswerError(f"expected the type of a file, found {text[:20]!r}")
-    return Status(text[0], text[1] == "r", text[2] == "l")
+    return PathStatus(text[0], text[1] == "r", text[2] == "l")
 
 
-def _entry(text: str, path: str) -> Entry | None:
+def _entry(text: str, path: str) -> PathEntry | None:
     """Parse the line of ``ls -ldn`` for a path into its mode, owner and link target; ``None`` for any other text."""
     match = re.match(r"(\S)(\S{9})\S?\s+\d+\s+(\d{1,10})\s+(\d{1,10})\s", text)
     if match is None:
@@ -499,13 +499,13 @@ def _entry(text: str, path: str) -> Entry | None:
     permissions = int("".join("0" if letter in "-ST" else "1" for letter in permission_letters), 2)
     sticky = stat.S_ISVTX if permission_letters[-1] in "tT" else 0
     _, _, link_target = text.partition(f" {path} -> ")
-    return Entry(file_type | sticky | permissions, int(user), int(group), link_target)
+    return PathEntry(file_type | sticky | permissions, int(user), int(group), link_target)
 
 
 def _tree(listing: bytes) -> Tree | None:
     """Parse the lines of ``ls`` for all that is below a directory. A line with a plus sign marks it as complete."""
     lines = os.fsdecode(listing).split("\n")
-    entries: dict[str, Entry] = {}
+    entries: dict[str, PathEntry] = {}
     for line in lines:
         name = re.search(r" \.(?:/(.*))?$", line)
         if name is not None and (entry := _entry(line, "")) is not None:

@@ -19,13 +19,18 @@ from symphony_doctor.sources.child_environment import child_environment
 from symphony_doctor.sources.child_start import complete_start
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.files.file_system import UnreachedError
-from symphony_doctor.sources.remote.container_host import ContainerHost, container_failure, harmless_line, quoted
+from symphony_doctor.sources.remote.container_host import (
+    ContainerHost,
+    container_failure,
+    harmless_line,
+    quote_error_output,
+)
 from symphony_doctor.sources.remote.host import RemoteHost, SshHost
 from symphony_doctor.sources.remote.remote_sudo import (
+    describe_sudo_failure,
     note_success,
     remote_command,
     remote_input,
-    sudo_obstacle,
     unlock_sudo,
 )
 from symphony_doctor.sources.remote.script import GREETING, PROGRESS, WATCH, script
@@ -42,7 +47,7 @@ def connection_failure(host: RemoteHost, where: str, printed: bytes, status: int
     if isinstance(host, ContainerHost):
         return container_failure(host, where, text, status)
     reason, what = _ssh_failure(text, host, status)
-    return Missing.of(reason, where, what + quoted("ssh", text))
+    return Missing.of(reason, where, what + quote_error_output("ssh", text))
 
 
 def _ssh_failure(text: str, host: SshHost, status: int | None) -> tuple[Reason, str]:
@@ -88,7 +93,7 @@ def _problem_after_login(output: str, host: SshHost, status: int | None) -> str:
     it refuses.
     """
     if "sudo:" in output or "sudoers" in output or (host.sudo and status in {1, 126, 127}):
-        return sudo_obstacle(host, output)
+        return describe_sudo_failure(host, output)
     if status in {126, 127}:
         return "the user has no POSIX shell on this host. The doctor needs sh, tar and find"
     status_text = "" if status is None else f" (ssh exit status {status})"
@@ -106,7 +111,7 @@ _OUTPUT = 1
 _ERRORS = 2
 
 
-class Answering(Protocol):
+class QuerySession(Protocol):
     """The interface of a session that answers rounds of queries. Tests substitute a fake."""
 
     @property
@@ -203,7 +208,7 @@ class RemoteSession:
             self._send(data)
             packed = await self._read_answer(deadline)
         except TimeoutError:
-            error_output = quoted(self.host.program, self._ends.errors.decode("utf-8", "replace"))
+            error_output = quote_error_output(self.host.program, self._ends.errors.decode("utf-8", "replace"))
             why = f"while reading. Try `{self.host.command} true`, or a longer --timeout{error_output}"
             raise UnreachedError(Missing.of(Reason.TIMED_OUT, self.where, why)) from None
         return self._decompress(packed)

@@ -9,7 +9,7 @@ from typing import Final
 
 from symphony_doctor.errors import NotForwardedError
 from symphony_doctor.sources.remote.control_master import ControlMaster
-from symphony_doctor.sources.remote.control_socket import Forwarded, request_forwarding
+from symphony_doctor.sources.remote.control_socket import ForwardedConnection, request_forwarding
 from symphony_doctor.sources.remote.host import SshHost
 from symphony_doctor.sources.remote.ssh_client import shared_master, start_master
 
@@ -26,8 +26,8 @@ class Tunnel:
         self._login_seconds = seconds
         self._master: ControlMaster | None = None
         self._owns_master = False
-        self._connections: list[Forwarded] = []
-        self._closed_at: dict[Forwarded, float] = {}
+        self._connections: list[ForwardedConnection] = []
+        self._closed_at: dict[ForwardedConnection, float] = {}
 
     @property
     def has_failed(self) -> bool:

@@ -11,9 +11,16 @@ from msgspec.structs import replace
 from symphony_doctor.model.timing import NANOSECONDS
 from symphony_doctor.model.words import first_few, join_names
 from symphony_doctor.why.context import Note, RequestContext, fault_note
-from symphony_doctor.why.operations import Operation
+from symphony_doctor.why.operations import ClientOperation
 from symphony_doctor.why.settings.conditions.writes import seen_headers
-from symphony_doctor.why.settings.model import Field, Kind, Owner, Setting, Unit, value_words
+from symphony_doctor.why.settings.model import (
+    Field,
+    OwnerKind,
+    RequestSetting,
+    SettingOwner,
+    ValueUnit,
+    format_setting_value,
+)
 from symphony_doctor.why.settings.table import FIELDS
 
 _EXISTS: Final = (
@@ -45,11 +52,11 @@ _OF_EACH_BUCKET: Final = frozenset(
 class _Difference(NamedTuple):
     """One field as the client's declaration has it, and as the existing stream or consumer has it."""
 
-    requested: Setting
-    current: Setting
+    requested: RequestSetting
+    current: RequestSetting
 
 
-def refused_fields(context: RequestContext, owners: list[Owner]) -> Iterator[tuple[str, Note]]:
+def refused_fields(context: RequestContext, owners: list[SettingOwner]) -> Iterator[tuple[str, Note]]:
     """Yield at most one cause in the fields of the client's own request, with the name of the link that it fails.
 
     A declaration is a request that creates or updates a stream or a consumer. The best explanation is chosen:
@@ -79,13 +86,13 @@ def refused_fields(context: RequestContext, owners: list[Owner]) -> Iterator[tup
         yield link, _unseen_difference_note(context, conflicting)
 
 
-def _declared_kind(context: RequestContext) -> Kind:
+def _declared_kind(context: RequestContext) -> OwnerKind:
     """Return whether the client has declared a consumer or a stream, judging by the complaint and its error."""
     is_of_consumer = "consumer" in context.complaint.error.lower() or bool(context.complaint.consumer)
-    return Kind.CONSUMER if is_of_consumer else Kind.STREAM
+    return OwnerKind.CONSUMER if is_of_consumer else OwnerKind.STREAM
 
 
-def _seen_request(owners: list[Owner], kind: Kind) -> Owner | None:
+def _seen_request(owners: list[SettingOwner], kind: OwnerKind) -> SettingOwner | None:
     """Return the client's declaration of a stream or a consumer, or its headers, if `--listen` has seen them."""
     for owner in owners:
         if owner.is_request and owner.kind is kind:
@@ -98,30 +105,37 @@ def can_refuse_declaration(error: str) -> bool:
     for kind, fields in FIELDS.items():
         for field in fields:
             # a setting of an existing stream or consumer cannot refuse it
-            restricts_creation = Operation.DECLARE in field.operations or kind in {Kind.OTHER_STREAM, Kind.SERVER}
+            restricts_creation = ClientOperation.DECLARE in field.operations or kind in {
+                OwnerKind.OTHER_STREAM,
+                OwnerKind.SERVER,
+            }
             if restricts_creation and field.causes(error):
                 return True
     is_refusal = re.search(_REFUSAL, error) and not re.search(r"(?i)not ?found|\b10059\b", error)
     return bool(is_refusal) or re.search(_EXISTS, error) is not None
 
 
-def _existing_target(context: RequestContext, owners: list[Owner], kind: Kind, request: Owner | None) -> Owner | None:
+def _existing_target(
+    context: RequestContext, owners: list[SettingOwner], kind: OwnerKind, request: SettingOwner | None
+) -> SettingOwner | None:
     """Return the existing stream or consumer that the client's ``request`` declares; ``None`` if it was not seen."""
-    if kind is Kind.STREAM:
+    if kind is OwnerKind.STREAM:
         return _existing_stream(context, owners)
     return _existing_consumer(context, owners, request)
 
 
-def _existing_stream(context: RequestContext, owners: list[Owner]) -> Owner | None:
+def _existing_stream(context: RequestContext, owners: list[SettingOwner]) -> SettingOwner | None:
     """Return the complaint's stream among the ``owners`` of settings, with its whole configuration if that was read."""
     for owner in owners:
-        if owner.kind is Kind.STREAM and owner.stream and owner.stream is context.stream:
+        if owner.kind is OwnerKind.STREAM and owner.stream and owner.stream is context.stream:
             whole_config = context.live.stream_config
             return replace(owner, values=whole_config) if whole_config else owner
     return None
 
 
-def _existing_consumer(context: RequestContext, owners: list[Owner], request: Owner | None) -> Owner | None:
+def _existing_consumer(
+    context: RequestContext, owners: list[SettingOwner], request: SettingOwner | None
+) -> SettingOwner | None:
     """Return the consumer among the ``owners`` of settings that the complaint or the client's ``request`` names."""
     consumer_names = {context.complaint.consumer}
     if request is not None:
@@ -132,7 +146,7 @@ def _existing_consumer(context: RequestContext, owners: list[Owner], request: Ow
     return None
 
 
-def _effective_value(setting: Setting) -> Any:  # noqa: ANN401 - JSON
+def _effective_value(setting: RequestSetting) -> Any:  # noqa: ANN401 - JSON
     """Return the value that a server uses for a field of a stream or a consumer, so that two values can be compared.
 
     An empty field gets the server's default, which can depend on other fields (nats-server, checkStreamCfg). An empty
@@ -147,17 +161,17 @@ def _effective_value(setting: Setting) -> Any:  # noqa: ANN401 - JSON
         return _default_duplicate_window(owner)
     if name == "subjects" and _is_plain_stream(owner):
         return [owner.get("name")]
-    if owner.kind is Kind.CONSUMER and name in {"name", "durable_name"}:
+    if owner.kind is OwnerKind.CONSUMER and name in {"name", "durable_name"}:
         return owner.get("name") or owner.get("durable_name")
     return setting.field.absent or None
 
 
-def _is_plain_stream(owner: Owner) -> bool:
+def _is_plain_stream(owner: SettingOwner) -> bool:
     """Tell whether the owner of a setting is a stream with neither a mirror nor sources."""
-    return owner.kind is Kind.STREAM and not (owner.get("mirror") or owner.get("sources"))
+    return owner.kind is OwnerKind.STREAM and not (owner.get("mirror") or owner.get("sources"))
 
 
-def _default_duplicate_window(stream: Owner) -> int:
+def _default_duplicate_window(stream: SettingOwner) -> int:
     """Return the duplicate window of a stream that sets none: the server's default, or max_age if that is shorter."""
     max_age = stream.get("max_age")
     if isinstance(max_age, int) and 0 < max_age < _DEFAULT_DUPLICATE_WINDOW:
@@ -175,12 +189,12 @@ def _without_empty(value: Any) -> Any:  # noqa: ANN401 - JSON
     return {key: part for key, part in parts.items() if part}
 
 
-def _distinct_fields(kind: Kind) -> list[Field]:
+def _distinct_fields(kind: OwnerKind) -> list[Field]:
     """Return one row for each field of a type."""
     return list({field.name: field for field in reversed(FIELDS[kind])}.values())[::-1]
 
 
-def _differences(context: RequestContext, request: Owner, existing: Owner) -> list[_Difference]:
+def _differences(context: RequestContext, request: SettingOwner, existing: SettingOwner) -> list[_Difference]:
     """Return the fields in which the client's declaration differs from the existing stream or consumer.
 
     The fields that the error names come first, because the server has refused those. duplicate_window comes last,
@@ -188,10 +202,12 @@ def _differences(context: RequestContext, request: Owner, existing: Owner) -> li
     """
     differences = []
     for field in _distinct_fields(request.kind):
-        requested = Setting(field, request, context)
-        current = Setting(field, existing, context)
+        requested = RequestSetting(field, request, context)
+        current = RequestSetting(field, existing, context)
         # the free texts of a stream are known only from its whole configuration
-        is_unread = field.unit is Unit.HIDDEN and request.kind is Kind.STREAM and not context.live.stream_config
+        is_unread = (
+            field.unit is ValueUnit.HIDDEN and request.kind is OwnerKind.STREAM and not context.live.stream_config
+        )
         if not is_unread and _effective_value(requested) != _effective_value(current):
             differences += _differing_parts(requested, current)
 
@@ -202,7 +218,7 @@ def _differences(context: RequestContext, request: Owner, existing: Owner) -> li
     return sorted(differences, key=sort_key)
 
 
-def _differing_parts(requested: Setting, current: Setting) -> list[_Difference]:
+def _differing_parts(requested: RequestSetting, current: RequestSetting) -> list[_Difference]:
     """Return the innermost fields, such as ``republish.dest``, in which two differing settings differ.
 
     A value that is not a JSON object has no parts, and so is the only difference. The same goes for free text.
@@ -210,7 +226,7 @@ def _differing_parts(requested: Setting, current: Setting) -> list[_Difference]:
     requested_value = _effective_value(requested)
     current_value = _effective_value(current)
     are_objects = isinstance(requested_value, Mapping | None) and isinstance(current_value, Mapping | None)
-    if requested.field.unit is Unit.HIDDEN or not are_objects:
+    if requested.field.unit is ValueUnit.HIDDEN or not are_objects:
         return [_Difference(requested, current)]
 
     keys = set(requested_value or ()) | set(current_value or ())
@@ -224,8 +240,8 @@ def _differing_parts(requested: Setting, current: Setting) -> list[_Difference]:
     return differences
 
 
-def _effective_text(setting: Setting) -> str:
-    return value_words(_effective_value(setting) or setting.field.absent, setting.field.unit)
+def _effective_text(setting: RequestSetting) -> str:
+    return format_setting_value(_effective_value(setting) or setting.field.absent, setting.field.unit)
 
 
 def _difference_note(differences: list[_Difference]) -> Note:
@@ -233,7 +249,7 @@ def _difference_note(differences: list[_Difference]) -> Note:
     existing = differences[0].current.owner
     sentences = []
     for requested, current in differences[:_MAX_NAMED_FIELDS]:
-        if requested.field.unit is Unit.HIDDEN:
+        if requested.field.unit is ValueUnit.HIDDEN:
             # free text can contain a secret
             sentences.append(f"The texts of {requested.name} differ.")
             continue
@@ -249,7 +265,7 @@ def _difference_note(differences: list[_Difference]) -> Note:
     return fault_note(title, _SAME_VALUES, " ".join(sentences))
 
 
-def _unseen_difference_note(context: RequestContext, existing: Owner) -> Note:
+def _unseen_difference_note(context: RequestContext, existing: SettingOwner) -> Note:
     """Return the fault that the client's declaration, which was not seen, differs from an existing stream or consumer.
 
     The detail lists the existing settings that are not the default, because a declaration must repeat those.
@@ -266,15 +282,15 @@ def _unseen_difference_note(context: RequestContext, existing: Owner) -> Note:
     return replace(note, asks_to_listen=True)
 
 
-def _non_default_settings(context: RequestContext, existing: Owner) -> list[Setting]:
+def _non_default_settings(context: RequestContext, existing: SettingOwner) -> list[RequestSetting]:
     """Return the settings of a stream or a consumer whose values differ from the server's defaults."""
     # the defaults of other fields depend on these three
     bare_values = {key: existing.get(key) for key in ("name", "durable_name", "max_age")}
     bare_owner = replace(existing, values=bare_values)
     settings = []
     for field in _distinct_fields(existing.kind):
-        setting = Setting(field, existing, context)
-        bare_setting = Setting(field, bare_owner, context)
+        setting = RequestSetting(field, existing, context)
+        bare_setting = RequestSetting(field, bare_owner, context)
         default = field.absent if field.name == "max_age" else _effective_value(bare_setting)
         if _effective_value(setting) != (default or None):
             settings.append(setting)
@@ -297,7 +313,7 @@ def _is_named_in(error: str, field: Field) -> bool:
     return re.search(rf"(?i)(?<![\w.]){spellings}(?![\w]| per)", error) is not None
 
 
-def _named_fields(context: RequestContext, owners: list[Owner], kind: Kind) -> list[Setting]:
+def _named_fields(context: RequestContext, owners: list[SettingOwner], kind: OwnerKind) -> list[RequestSetting]:
     """Return the headers that the client's error names, or else the named fields of a declaration of this ``kind``.
 
     Headers that the request is seen to set are preferred. Among the fields of a declaration, those that it lacks stay
@@ -306,26 +322,30 @@ def _named_fields(context: RequestContext, owners: list[Owner], kind: Kind) -> l
     """
     if not re.search(_REFUSAL, context.complaint.error):
         return []
-    if headers := _settings_named_in_error(context, owners, Kind.HEADERS):
+    if headers := _settings_named_in_error(context, owners, OwnerKind.HEADERS):
         present_headers = [header for header in headers if not header.is_absent]
         return present_headers or headers
     fields = _settings_named_in_error(context, owners, kind)
     return sorted(fields, key=lambda field: field.is_absent)
 
 
-def _settings_named_in_error(context: RequestContext, owners: list[Owner], kind: Kind) -> list[Setting]:
+def _settings_named_in_error(
+    context: RequestContext, owners: list[SettingOwner], kind: OwnerKind
+) -> list[RequestSetting]:
     """Return the settings of this ``kind`` whose names occur in the client's error.
 
     They have values only if `--listen` has seen the client's request, which is then among the ``owners``.
     """
     request = _seen_request(owners, kind)
     if request is None:
-        request = Owner(kind=kind, label="the client's request", link="client", values={}, is_request=True)
+        request = SettingOwner(kind=kind, label="the client's request", link="client", values={}, is_request=True)
     fields = [field for field in _distinct_fields(kind) if _is_named_in(context.complaint.error, field)]
-    return [Setting(field, request, context) for field in fields]
+    return [RequestSetting(field, request, context) for field in fields]
 
 
-def _named_fields_note(context: RequestContext, named_settings: list[Setting], existing: Owner | None) -> Note:
+def _named_fields_note(
+    context: RequestContext, named_settings: list[RequestSetting], existing: SettingOwner | None
+) -> Note:
     """Return the fault that a server refuses the headers or the fields of the request that its error names.
 
     ``existing`` is the stream or consumer with which the request conflicts, if any; its values are added to the detail.
@@ -337,9 +357,9 @@ def _named_fields_note(context: RequestContext, named_settings: list[Setting], e
     is_request_seen = bool(request.values)
     existing_sentences = []
     if existing is not None:
-        existing_sentences = [f"{Setting(setting.field, existing, context).statement}." for setting in settings]
+        existing_sentences = [f"{RequestSetting(setting.field, existing, context).statement}." for setting in settings]
 
-    if request.kind is Kind.HEADERS:
+    if request.kind is OwnerKind.HEADERS:
         # the effect of a header begins with "It", which becomes the header's name
         effects = [re.sub("^It ", f"{setting.name} ", setting.field.effect) for setting in settings]
         sentences = effects + existing_sentences
@@ -356,12 +376,12 @@ def _named_fields_note(context: RequestContext, named_settings: list[Setting], e
     return replace(note, asks_to_listen=not is_request_seen)
 
 
-def _refused_fields_title(settings: list[Setting], request: Owner) -> str:
+def _refused_fields_title(settings: list[RequestSetting], request: SettingOwner) -> str:
     """Return a title that names the refused headers or fields of a request, with their values if these were seen.
 
     If the fault was not seen in the request, the title says only that the error points to them.
     """
-    is_header = request.kind is Kind.HEADERS
+    is_header = request.kind is OwnerKind.HEADERS
     # in a declaration that was seen, the absence of a field is itself the fault
     is_absence_refused = bool(request.values) and not is_header
     absence_prefix = "the lack of " if is_absence_refused else ""

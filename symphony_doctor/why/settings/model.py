@@ -11,21 +11,21 @@ from typing import Any, Final
 from msgspec import Struct
 
 from symphony_doctor.model.jetstream import Stream
-from symphony_doctor.model.sizes import size_words
+from symphony_doctor.model.sizes import format_size
 from symphony_doctor.model.timing import NANOSECONDS
 from symphony_doctor.model.words import capitalised, first_few
 from symphony_doctor.reports._words import clock
 from symphony_doctor.reports.text.page import cut
 from symphony_doctor.why.clients import Involvement
 from symphony_doctor.why.context import RequestContext
-from symphony_doctor.why.operations import Operation
-from symphony_doctor.why.responses import ConsumerState, Hop, Peer, Share
+from symphony_doctor.why.operations import ClientOperation
+from symphony_doctor.why.responses import ConnectedClient, ConsumerState, Hop, ImportOrExport
 
 _MAX_VALUE_CHARACTERS: Final = 60
 _TIME_UNITS: Final = ((3600, "h"), (60, "min"))
 
 
-class Kind(Enum):
+class OwnerKind(Enum):
     """A type of the server that has fields."""
 
     USER = auto()
@@ -45,7 +45,7 @@ class Kind(Enum):
     """the headers of a client's message"""
 
 
-class Unit(StrEnum):
+class ValueUnit(StrEnum):
     """How a value is shown."""
 
     PLAIN = "plain"
@@ -61,17 +61,17 @@ class MappedSubject(Struct, frozen=True):
 
     subject: str
     source: str
-    destinations: tuple[Share, ...]
+    destinations: tuple[ImportOrExport, ...]
 
 
-class Owner(Struct, frozen=True, kw_only=True):
+class SettingOwner(Struct, frozen=True, kw_only=True):
     """Something on the path of a request that has settings. ``values`` is its JSON.
 
     ``label`` names it, as in ``stream ORDERS``. ``prefix`` is the place of ``values`` in the document that the operator
     edits. The remaining fields are the state with which conditions compare its settings.
     """
 
-    kind: Kind
+    kind: OwnerKind
     label: str
     link: str
     values: Mapping[str, Any]
@@ -88,7 +88,7 @@ class Owner(Struct, frozen=True, kw_only=True):
     hop: Hop | None = None
     """the subject behind an export, with its subscribers"""
     mapped: MappedSubject | None = None
-    peer: Peer | None = None
+    peer: ConnectedClient | None = None
     """the latest connection of a user"""
 
     def get(self, path: str) -> Any:  # noqa: ANN401 - JSON
@@ -99,15 +99,15 @@ class Owner(Struct, frozen=True, kw_only=True):
         return value
 
 
-Condition = Callable[["Setting"], bool]
+SettingCondition = Callable[["RequestSetting"], bool]
 
 
-def never(_: Setting) -> bool:
+def never(_: RequestSetting) -> bool:
     """Return false for every setting."""
     return False
 
 
-def is_changed(setting: Setting) -> bool:
+def is_changed(setting: RequestSetting) -> bool:
     """Tell whether a value is not empty, and differs from the one that its absence means."""
     return bool(setting.value) and setting.value != setting.field.absent
 
@@ -118,17 +118,17 @@ class Field(Struct, frozen=True):
     name: str
     absent: Any = None
     """the value that a server uses if the field is absent"""
-    operations: frozenset[Operation] = frozenset()
+    operations: frozenset[ClientOperation] = frozenset()
     """the operations that it restricts. With none, it matters only after one of its ``errors``"""
     effect: str = ""
     """what the setting does to a request"""
     fix: str = ""
-    unit: Unit = Unit.PLAIN
-    restricts: Condition = is_changed
+    unit: ValueUnit = ValueUnit.PLAIN
+    restricts: SettingCondition = is_changed
     """whether the setting can affect an operation. The next two conditions are tried only then"""
-    fails: Condition = never
+    fails: SettingCondition = never
     """whether each such operation fails"""
-    is_suspect: Condition = never
+    is_suspect: SettingCondition = never
     """whether the state suggests that it causes a timeout or a wrong result, but it can be intended"""
     errors: str = ""
     """a regular expression for the errors that the setting causes"""
@@ -136,9 +136,9 @@ class Field(Struct, frozen=True):
     """it can refuse the doctor and admit the client, or the reverse"""
     is_limit: bool = False
     """of several limits that cause the same error, the smallest applies"""
-    usage: Callable[[Setting], int | None] | None = None
+    usage: Callable[[RequestSetting], int | None] | None = None
     """how much of a limit is used; ``None`` if that is unknown"""
-    evidence: Callable[[Setting], str] | None = None
+    evidence: Callable[[RequestSetting], str] | None = None
     """sentences on the state that the setting applies to"""
     usual: Any = None
     """a default of servers that restricts every request, and so is shown only after one of its ``errors``"""
@@ -152,11 +152,11 @@ class Field(Struct, frozen=True):
         return bool(self.errors) and re.search(f"(?i){self.errors}", error) is not None
 
 
-class Setting(Struct, frozen=True):
+class RequestSetting(Struct, frozen=True):
     """A field as one owner has it."""
 
     field: Field
-    owner: Owner
+    owner: SettingOwner
     context: RequestContext
 
     @property
@@ -187,9 +187,11 @@ class Setting(Struct, frozen=True):
     @property
     def assignment(self) -> str:
         """Return ``name = value``; for an object, that of each of its parts."""
-        if isinstance(self.value, Mapping) and self.value and self.field.unit is not Unit.HIDDEN:
-            return first_few((f"{self.name}.{key} = {value_words(part)}" for key, part in self.value.items()), 3)
-        return f"{self.name} = {value_words(self.value, self.field.unit)}"
+        if isinstance(self.value, Mapping) and self.value and self.field.unit is not ValueUnit.HIDDEN:
+            return first_few(
+                (f"{self.name}.{key} = {format_setting_value(part)}" for key, part in self.value.items()), 3
+            )
+        return f"{self.name} = {format_setting_value(self.value, self.field.unit)}"
 
     @property
     def statement(self) -> str:
@@ -200,15 +202,15 @@ class Setting(Struct, frozen=True):
         if self.field.absent is None:
             return f"{place} has no {self.name}"
         verb = "omits" if self.owner.is_jwt or self.owner.is_request else "does not set"
-        return f"{place} {verb} {self.name}, which means {value_words(self.value, self.field.unit)}"
+        return f"{place} {verb} {self.name}, which means {format_setting_value(self.value, self.field.unit)}"
 
 
-def value_words(value: object, unit: Unit = Unit.PLAIN) -> str:
+def format_setting_value(value: object, unit: ValueUnit = ValueUnit.PLAIN) -> str:
     """Return a value as a screen shows it: with its unit, and cut to a part of a line."""
-    if unit is Unit.HIDDEN and value:
+    if unit is ValueUnit.HIDDEN and value:
         return "(a text)"
     if isinstance(value, list | tuple) and value:
-        return first_few((value_words(part, unit) for part in value), 3)
+        return first_few((format_setting_value(part, unit) for part in value), 3)
     if type(value) is int and 0 < value < 2**63:
         return _format_number(value, unit)
     if value is None or value in ("", [], (), {}):
@@ -217,13 +219,13 @@ def value_words(value: object, unit: Unit = Unit.PLAIN) -> str:
     return cut(text, _MAX_VALUE_CHARACTERS)
 
 
-def _format_number(number: int, unit: Unit) -> str:
+def _format_number(number: int, unit: ValueUnit) -> str:
     """Return a positive number with its unit. A duration gets the largest unit that divides it exactly."""
-    if unit is Unit.BYTES:
-        return size_words(number)
-    if unit is Unit.UNIX_TIME:
+    if unit is ValueUnit.BYTES:
+        return format_size(number)
+    if unit is ValueUnit.UNIX_TIME:
         return f"{clock(number)} UTC"
-    if unit is not Unit.NANOSECONDS:
+    if unit is not ValueUnit.NANOSECONDS:
         return str(number)
     for seconds, name in _TIME_UNITS:
         if number % (seconds * NANOSECONDS) == 0:

@@ -19,10 +19,10 @@ from symphony_doctor.why.clients import Involvement, known_users
 from symphony_doctor.why.consumers import consumers_of, requested_consumers
 from symphony_doctor.why.context import RequestContext
 from symphony_doctor.why.listened import declaration_in
-from symphony_doctor.why.operations import Operation, api_subjects, written_subjects
+from symphony_doctor.why.operations import ClientOperation, api_subjects, written_subjects
 from symphony_doctor.why.paths import document_of, exported_subject, origins_of
 from symphony_doctor.why.responses import AccountState, ConsumerState, Hop
-from symphony_doctor.why.settings.model import Kind, MappedSubject, Owner
+from symphony_doctor.why.settings.model import MappedSubject, OwnerKind, SettingOwner
 from symphony_doctor.why.sharing import imports_for, origin_stream
 from symphony_doctor.why.users import NO_LIMITS, TEMPLATE, rights_of, template_of
 
@@ -30,7 +30,7 @@ _MAX_CONSUMERS: Final = 20
 _MAX_NAME_CHARACTERS: Final = 40
 
 
-def owners_of(context: RequestContext) -> list[Owner]:
+def owners_of(context: RequestContext) -> list[SettingOwner]:
     """Return everything on the request's path whose settings were seen, from the client to the servers."""
     accounts = dict.fromkeys((context.complaint.account, *(hop.account for hop in context.live.hops)))
     owners = [*_request_owners(context), *_user_owners(context)]
@@ -41,14 +41,14 @@ def owners_of(context: RequestContext) -> list[Owner]:
     return owners
 
 
-def _request_owners(context: RequestContext) -> Iterator[Owner]:
+def _request_owners(context: RequestContext) -> Iterator[SettingOwner]:
     """Yield the client's own requests that `--listen` has seen, so that their fields are judged like other settings.
 
     These are its declaration of a stream or a consumer, and the headers of all its writes, merged into one owner.
     """
     if declaration := declaration_in(context):
-        yield Owner(
-            kind=Kind.STREAM if declaration.is_of_stream else Kind.CONSUMER,
+        yield SettingOwner(
+            kind=OwnerKind.STREAM if declaration.is_of_stream else OwnerKind.CONSUMER,
             label="the client's declaration" if declaration.is_of_stream else "the client's request for a consumer",
             link="client",
             values=declaration.config,
@@ -61,10 +61,12 @@ def _request_owners(context: RequestContext) -> Iterator[Owner]:
     for write in writes:
         headers |= write.headers
     if headers:
-        yield Owner(kind=Kind.HEADERS, label="the client's request", link="client", values=headers, is_request=True)
+        yield SettingOwner(
+            kind=OwnerKind.HEADERS, label="the client's request", link="client", values=headers, is_request=True
+        )
 
 
-def _user_owners(context: RequestContext) -> Iterator[Owner]:
+def _user_owners(context: RequestContext) -> Iterator[SettingOwner]:
     """Yield the permissions, limits and validity of each user that may be involved in the request.
 
     A user with a scoped signing key gets its permissions and limits from that key's template in the account's JWT. It
@@ -77,8 +79,8 @@ def _user_owners(context: RequestContext) -> Iterator[Owner]:
         rights = rights_of(user.jwt, account_claims)
         if not user.is_subscriber:
             rights.pop("resp", None)  # this claim concerns only a client that replies
-        owner = Owner(
-            kind=Kind.USER,
+        owner = SettingOwner(
+            kind=OwnerKind.USER,
             label=f"user {cut_middle(user.name, _MAX_NAME_CHARACTERS)}",
             link="client",
             values=rights | validity,
@@ -95,7 +97,7 @@ def _user_owners(context: RequestContext) -> Iterator[Owner]:
             yield owner
 
 
-def _account_owners(context: RequestContext, account: str) -> Iterator[Owner]:
+def _account_owners(context: RequestContext, account: str) -> Iterator[SettingOwner]:
     """Yield the settings of an account on the request's path: its JWT, and its mappings of the request's subjects.
 
     Both need the account's JWT. For the complaint's own account, the JetStream limits follow.
@@ -108,8 +110,8 @@ def _account_owners(context: RequestContext, account: str) -> Iterator[Owner]:
         # only the names of the tiers are judged here; each tier's limits get their own owner
         tier_names = sorted(limits.get("tiered_limits") or ()) or None
         limits_with_tier_names = limits | {"tiered_limits": tier_names}
-        yield Owner(
-            kind=Kind.ACCOUNT,
+        yield SettingOwner(
+            kind=OwnerKind.ACCOUNT,
             label=label,
             link="account",
             values=claims | {"limits": limits_with_tier_names},
@@ -122,7 +124,7 @@ def _account_owners(context: RequestContext, account: str) -> Iterator[Owner]:
         yield from _storage_owners(context, account, label)
 
 
-def _storage_owners(context: RequestContext, account: str, account_label: str) -> Iterator[Owner]:
+def _storage_owners(context: RequestContext, account: str, account_label: str) -> Iterator[SettingOwner]:
     """Yield the JetStream limits of the complaint's account: from its JWT, or else as the servers have reported them.
 
     Each tier that can apply is one owner. Yield nothing if the limits are unknown, or the request needs no JetStream.
@@ -130,12 +132,12 @@ def _storage_owners(context: RequestContext, account: str, account_label: str) -
     claims = context.live.claims.get(account)
     limits = _reported_limits(context.live.usage) if claims is None else claims.get("limits") or {}
     # the system account cannot have JetStream, whatever its limits
-    may_use_jetstream = context.operations != {Operation.CALL} and account != system_account(context.cluster)
+    may_use_jetstream = context.operations != {ClientOperation.CALL} and account != system_account(context.cluster)
     if limits is None or not may_use_jetstream:
         return
     for prefix, values in _applicable_tiers(context, limits):
-        yield Owner(
-            kind=Kind.STORAGE,
+        yield SettingOwner(
+            kind=OwnerKind.STORAGE,
             label=account_label,
             link="account",
             values=values,
@@ -195,7 +197,7 @@ def _subjects_of_client(context: RequestContext) -> list[str]:
     return subjects
 
 
-def _mapping_owners(context: RequestContext, account: str, account_label: str) -> Iterator[Owner]:
+def _mapping_owners(context: RequestContext, account: str, account_label: str) -> Iterator[SettingOwner]:
     """Yield an owner for each destination of the account's subject mappings that match a subject of the request."""
     subjects = _subjects_in_account(context, account)
     declared = context.live.declared(account) or AccountState()
@@ -207,8 +209,8 @@ def _mapping_owners(context: RequestContext, account: str, account_label: str) -
         # a subject of the request can be a pattern that is wider than the mapping's source
         mapped_subject = first_match if covers(source, first_match) else source
         for destination in destinations:
-            yield Owner(
-                kind=Kind.MAPPING,
+            yield SettingOwner(
+                kind=OwnerKind.MAPPING,
                 label=f"the mapping of {source} in {account_label}",
                 link="import",
                 values=asdict(destination),
@@ -228,7 +230,7 @@ def _subjects_in_account(context: RequestContext, account: str) -> list[str]:
     return [hop.subject for hop in context.live.hops if hop.account == account]
 
 
-def _export_owners(context: RequestContext) -> Iterator[Owner]:
+def _export_owners(context: RequestContext) -> Iterator[SettingOwner]:
     """Yield the service exports through which the request, or that of a mirror or a source, enters other accounts."""
     own_account = context.complaint.account
     hops = [hop for hop in context.live.hops if hop.account != own_account]
@@ -240,10 +242,12 @@ def _export_owners(context: RequestContext) -> Iterator[Owner]:
         for export in context.live.claims.get(hop.account, {}).get("exports") or ():
             if export.get("type") == "service" and overlap(export.get("subject", ""), hop.subject):
                 label = f"the export of {export['subject']} in account {context.account_name(hop.account)}"
-                yield Owner(kind=Kind.EXPORT, label=label, link="import", values=export, account=hop.account, hop=hop)
+                yield SettingOwner(
+                    kind=OwnerKind.EXPORT, label=label, link="import", values=export, account=hop.account, hop=hop
+                )
 
 
-def _stream_owners(context: RequestContext) -> Iterator[Owner]:
+def _stream_owners(context: RequestContext) -> Iterator[SettingOwner]:
     """Yield the settings of the request's stream, of what it copies, and of other streams that take its subjects.
 
     A mirror or a source is yielded twice: as the part of the stream's configuration that selects the messages, and as
@@ -252,16 +256,23 @@ def _stream_owners(context: RequestContext) -> Iterator[Owner]:
     stream = context.stream
     if stream is not None:
         label = f"stream {stream.name}"
-        yield Owner(kind=Kind.STREAM, label=label, link="stream", values=document_of(stream.config), stream=stream)
+        yield SettingOwner(
+            kind=OwnerKind.STREAM, label=label, link="stream", values=document_of(stream.config), stream=stream
+        )
         for origin in origins_of(stream):
             copied_stream = origin_stream(context, stream, origin)
             prefix = f"{origin.field}."
-            yield Owner(
-                kind=Kind.ORIGIN, label=label, link="mirror", values=origin.config, prefix=prefix, stream=copied_stream
+            yield SettingOwner(
+                kind=OwnerKind.ORIGIN,
+                label=label,
+                link="mirror",
+                values=origin.config,
+                prefix=prefix,
+                stream=copied_stream,
             )
             if copied_stream is not None:
-                yield Owner(
-                    kind=Kind.STREAM,
+                yield SettingOwner(
+                    kind=OwnerKind.STREAM,
                     label=f"the origin, stream {copied_stream.name},",
                     link="mirror",
                     values=document_of(copied_stream.config),
@@ -271,7 +282,7 @@ def _stream_owners(context: RequestContext) -> Iterator[Owner]:
     yield from _overlapping_streams(context)
 
 
-def _overlapping_streams(context: RequestContext) -> Iterator[Owner]:
+def _overlapping_streams(context: RequestContext) -> Iterator[SettingOwner]:
     """Yield the account's other streams that listen on a subject which the client declares or writes.
 
     A server refuses a new stream whose subjects overlap with those of another. If the client's subjects are unknown,
@@ -288,8 +299,8 @@ def _overlapping_streams(context: RequestContext) -> Iterator[Owner]:
         stream_subjects = own_subjects(stream.config)
         has_overlap = any_overlap(stream_subjects, client_subjects or (">",))
         if has_overlap and stream is not context.stream:
-            yield Owner(
-                kind=Kind.OTHER_STREAM,
+            yield SettingOwner(
+                kind=OwnerKind.OTHER_STREAM,
                 label=f"stream {stream.name}",
                 link="stream",
                 values={"subjects": list(stream_subjects)},
@@ -306,7 +317,7 @@ def _declared_or_written_subjects(context: RequestContext) -> list[str]:
     return list(written_subjects(context.complaint))
 
 
-def _consumer_owners(context: RequestContext) -> Iterator[Owner]:
+def _consumer_owners(context: RequestContext) -> Iterator[SettingOwner]:
     """Yield the settings of the named consumer. If the stream has none of that name, yield those of its newest ones."""
     if requested_consumers(context) is None:
         return  # the consumers were not requested, and a diagnosis has only a part of their configuration
@@ -319,8 +330,8 @@ def _consumer_owners(context: RequestContext) -> Iterator[Owner]:
             continue  # only its name is known
         # a library generates the name of a consumer that is not durable, so the user may not recognise it
         has_familiar_name = named_consumers or consumer.config.get("durable_name")
-        yield Owner(
-            kind=Kind.CONSUMER,
+        yield SettingOwner(
+            kind=OwnerKind.CONSUMER,
             label=f"consumer {consumer.name}" if has_familiar_name else f"a client's consumer {consumer.name}",
             link="consumer",
             values=consumer.config,
@@ -335,7 +346,7 @@ def _creation_time(consumer: ConsumerState) -> float:
     return consumer.created.timestamp() if consumer.created else 0.0
 
 
-def _server_owner(node: Node) -> Owner:
+def _server_owner(node: Node) -> SettingOwner:
     """Return the limits that the server of a node has in effect, under their names in nats.config.
 
     They are collected from the server's greeting, its configuration file, and its reports. Unknown limits are omitted.
@@ -352,7 +363,9 @@ def _server_owner(node: Node) -> Owner:
     if isinstance(node.jetstream, Seen):
         jetstream_values |= {"max_file": node.jetstream.value.max_storage, "max_mem": node.jetstream.value.max_memory}
     values["jetstream"] = jetstream_values
-    return Owner(kind=Kind.SERVER, label=f"server {node.name}", link="servers", values=values, node=node.name)
+    return SettingOwner(
+        kind=OwnerKind.SERVER, label=f"server {node.name}", link="servers", values=values, node=node.name
+    )
 
 
 def _limits_only_in_file(node: Node) -> dict[str, int]:

@@ -11,7 +11,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from symphony_doctor.model.evidence import Reason
-from symphony_doctor.model.sizes import size_words
+from symphony_doctor.model.sizes import format_size
 from symphony_doctor.model.words import first_few, uncapitalised
 from symphony_doctor.why.clients import Involvement, known_users, recently_disconnected, was_ended_for_fault
 from symphony_doctor.why.context import LinkState, Note, RequestContext, fault_note
@@ -19,7 +19,7 @@ from symphony_doctor.why.log_warnings import warning_notes
 from symphony_doctor.why.responses import DUPLICATE, STORED
 from symphony_doctor.why.settings.conditions.writes import seen_headers
 from symphony_doctor.why.settings.declarations import refused_fields
-from symphony_doctor.why.settings.model import Kind, Owner, Setting, Unit
+from symphony_doctor.why.settings.model import OwnerKind, RequestSetting, SettingOwner, ValueUnit
 from symphony_doctor.why.settings.owners import owners_of
 from symphony_doctor.why.settings.table import EDIT_ACCOUNT, FIELDS, REISSUE_USER, kinds_that_cause
 from symphony_doctor.why.users import TEMPLATE
@@ -58,7 +58,7 @@ def restrictions_of(context: RequestContext) -> Restrictions:
     that fail an operation without a specific error.
     """
     owners = owners_of(context)
-    settings: list[Setting] = []
+    settings: list[RequestSetting] = []
     for owner in owners:
         settings += _restricting_settings(context, owner)
 
@@ -72,7 +72,7 @@ def restrictions_of(context: RequestContext) -> Restrictions:
         causes += _causes_without_error(settings)
     elif context.error.first_link == "permission":
         # a server checks the permissions after a mapping, so the denied subject may not be the client's
-        mappings = [setting for setting in settings if setting.owner.kind is Kind.MAPPING]
+        mappings = [setting for setting in settings if setting.owner.kind is OwnerKind.MAPPING]
         causes += _causes_without_error(mappings)
     causes.sort(key=_is_only_possible)
 
@@ -88,12 +88,12 @@ def _is_only_possible(link_and_note: tuple[str, Note]) -> bool:
     return note.state is not LinkState.FAILED
 
 
-def _restricting_settings(context: RequestContext, owner: Owner) -> Iterator[Setting]:
+def _restricting_settings(context: RequestContext, owner: SettingOwner) -> Iterator[RequestSetting]:
     """Yield the settings of an owner that can restrict some operation."""
     for field in FIELDS[owner.kind]:
-        setting = Setting(field, owner, context)
+        setting = RequestSetting(field, owner, context)
         # a server reports all of its limits, so an absent one was not seen
-        is_unseen = owner.kind is Kind.SERVER and setting.is_absent
+        is_unseen = owner.kind is OwnerKind.SERVER and setting.is_absent
         if (field.operations or field.errors) and not is_unseen and field.restricts(setting):
             yield setting
 
@@ -139,7 +139,7 @@ def _reasons_of_ended_connections(context: RequestContext) -> list[str]:
 
 
 def _causes_of_symptom(
-    context: RequestContext, symptom: _Symptom, settings: list[Setting]
+    context: RequestContext, symptom: _Symptom, settings: list[RequestSetting]
 ) -> Iterator[tuple[str, Note]]:
     """Yield the one setting that best explains an error, as a note with the name of its link; nothing if none can.
 
@@ -157,7 +157,7 @@ def _causes_of_symptom(
     yield _failed_link(context, symptom, culprit), replace(note, asks_to_listen=_would_listening_help(context, culprit))
 
 
-def _failed_link(context: RequestContext, symptom: _Symptom, culprit: Setting) -> str:
+def _failed_link(context: RequestContext, symptom: _Symptom, culprit: RequestSetting) -> str:
     """Return the link of the request (a stage such as its login) under which the cause of an error is shown.
 
     The client's own error names its link, if it is a known error. An error of the doctor's login belongs to the login.
@@ -168,18 +168,18 @@ def _failed_link(context: RequestContext, symptom: _Symptom, culprit: Setting) -
     return "login" if symptom.is_of_doctor else culprit.link
 
 
-def _would_listening_help(context: RequestContext, culprit: Setting) -> bool:
+def _would_listening_help(context: RequestContext, culprit: RequestSetting) -> bool:
     """Tell whether only `--listen` can confirm that a setting has caused the error.
 
     A byte limit that is not used up can still refuse a large declaration, whose size only `--listen` shows. It is also
     the only way to see the headers of the client's writes, which needs a login.
     """
-    needs_requested_size = not _is_reached(culprit) and culprit.field.unit is Unit.BYTES
+    needs_requested_size = not _is_reached(culprit) and culprit.field.unit is ValueUnit.BYTES
     needs_headers = culprit.field.evidence is seen_headers and bool(context.live.logins)
     return needs_requested_size or needs_headers
 
 
-def _can_be_blamed(setting: Setting, symptom: _Symptom) -> bool:
+def _can_be_blamed(setting: RequestSetting, symptom: _Symptom) -> bool:
     """Tell whether a setting can have caused an error.
 
     A default of the servers is blamed only for the client's own error, and not if it is far from its limit.
@@ -190,7 +190,7 @@ def _can_be_blamed(setting: Setting, symptom: _Symptom) -> bool:
     return not is_server_default or (symptom.is_certain and _is_reached(setting))
 
 
-def _is_proven_cause(setting: Setting, symptom: _Symptom) -> bool:
+def _is_proven_cause(setting: RequestSetting, symptom: _Symptom) -> bool:
     """Tell whether a setting that can cause an error is certain to have failed the client's request.
 
     Its owner must be tied to the request, and the evidence must not contradict it. Then it is certain if the error is
@@ -204,23 +204,23 @@ def _is_proven_cause(setting: Setting, symptom: _Symptom) -> bool:
     return is_tied_to_request and fits_evidence and (symptom.is_certain or always_fails or is_reproduced)
 
 
-def _has_only_admitted(setting: Setting) -> bool:
+def _has_only_admitted(setting: RequestSetting) -> bool:
     """Tell whether a restriction of logins has admitted the doctor, and was not seen to refuse the user."""
     peer = setting.owner.peer
     has_logged_in = setting.context.live.has_logged_in
     return setting.field.depends_on_connection and has_logged_in and not (peer and peer.is_refused)
 
 
-def _is_reached(setting: Setting) -> bool:
+def _is_reached(setting: RequestSetting) -> bool:
     """Tell whether a limit is used up. That is assumed if its usage is unknown."""
     used = setting.field.usage(setting) if setting.field.usage else None
     if used is None:
         return True
-    share = _REACHED_SHARE_OF_BYTES if setting.field.unit is Unit.BYTES else 1
+    share = _REACHED_SHARE_OF_BYTES if setting.field.unit is ValueUnit.BYTES else 1
     return used >= share * setting.number
 
 
-def _suspicion_order(setting: Setting, symptom: _Symptom) -> tuple[bool, bool, bool, int, bool]:
+def _suspicion_order(setting: RequestSetting, symptom: _Symptom) -> tuple[bool, bool, bool, int, bool]:
     """Return a sort key that puts first the setting which is most likely to have caused an error."""
     # a server names the limit that applies, as in "exceeds system limit of 1000"
     is_quoted = re.search(rf"(?i)(limit|batch) of {setting.number}\b", symptom.text) is not None
@@ -230,7 +230,7 @@ def _suspicion_order(setting: Setting, symptom: _Symptom) -> tuple[bool, bool, b
     return not _is_reached(setting), not is_quoted, not always_applies, limit, is_of_unknown_user
 
 
-def _causes_without_error(settings: list[Setting]) -> Iterator[tuple[str, Note]]:
+def _causes_without_error(settings: list[RequestSetting]) -> Iterator[tuple[str, Note]]:
     """Yield the settings that can explain a complaint without a specific error, each with the name of its link.
 
     First come those that always fail an operation which the complaint can be about. The merely suspect ones follow.
@@ -245,7 +245,7 @@ def _causes_without_error(settings: list[Setting]) -> Iterator[tuple[str, Note]]
     yield from suspects
 
 
-def _can_affect_request(setting: Setting) -> bool:
+def _can_affect_request(setting: RequestSetting) -> bool:
     """Tell whether a setting restricts an operation that the complaint can be about, and its owner may be involved.
 
     A setting in the client's declaration of a stream does not count. If the servers accept the declaration, the stream
@@ -253,11 +253,11 @@ def _can_affect_request(setting: Setting) -> bool:
     """
     owner = setting.owner
     restricts_operation = bool(setting.field.operations & setting.context.operations)
-    is_stream_declaration = owner.is_request and owner.kind is Kind.STREAM
+    is_stream_declaration = owner.is_request and owner.kind is OwnerKind.STREAM
     return restricts_operation and owner.involvement is not Involvement.UNKNOWN and not is_stream_declaration
 
 
-def _surely_applies(setting: Setting) -> bool:
+def _surely_applies(setting: RequestSetting) -> bool:
     """Tell whether a setting's owner is certainly involved, and the setting covers the operation that has failed.
 
     That operation is often unknown, so the setting must cover all that the complaint can be about. But a setting in a
@@ -267,7 +267,9 @@ def _surely_applies(setting: Setting) -> bool:
     return covers_operation and setting.owner.involvement is Involvement.CERTAIN
 
 
-def _setting_note(setting: Setting, settings: list[Setting], alternatives: list[Setting], *, is_sure: bool) -> Note:
+def _setting_note(
+    setting: RequestSetting, settings: list[RequestSetting], alternatives: list[RequestSetting], *, is_sure: bool
+) -> Note:
     """Return a note that names a setting as a cause, with its effect, the evidence for it, and its remedy.
 
     ``settings`` are all that restrict the request. ``alternatives`` can cause the same error, and end the detail.
@@ -292,16 +294,16 @@ def _setting_note(setting: Setting, settings: list[Setting], alternatives: list[
     return fault_note(title, fix, detail, is_sure=is_sure)
 
 
-def _usage_sentence(setting: Setting) -> str:
+def _usage_sentence(setting: RequestSetting) -> str:
     """Return a sentence on how much of a limit is used; empty if that is unknown, or the limit is not positive."""
     field = setting.field
     used = field.usage(setting) if field.usage else None
     if used is None or setting.number <= 0:
         return ""
-    return f"Used or reserved: {size_words(used)}." if field.unit is Unit.BYTES else f"Now in use: {used:,}."
+    return f"Used or reserved: {format_size(used)}." if field.unit is ValueUnit.BYTES else f"Now in use: {used:,}."
 
 
-def _omitted_limits_sentence(setting: Setting, settings: list[Setting]) -> str:
+def _omitted_limits_sentence(setting: RequestSetting, settings: list[RequestSetting]) -> str:
     """If a JWT omits this limit and others too, return a sentence that names the others; otherwise an empty text.
 
     An omitted limit is 0, so the operator must set all of them.
@@ -313,23 +315,23 @@ def _omitted_limits_sentence(setting: Setting, settings: list[Setting]) -> str:
     return f"It omits {first_few(other_names, 2)} too."
 
 
-def _with_alike_servers(setting: Setting, settings: list[Setting]) -> Setting:
+def _with_alike_servers(setting: RequestSetting, settings: list[RequestSetting]) -> RequestSetting:
     """Return a server's setting with the owner "each server" if all servers have that value; otherwise unchanged.
 
     A limit whose usage is measured keeps its server, because that usage is the server's own.
     """
     alike = [other for other in settings if other.field is setting.field and other.value == setting.value]
-    is_of_all = setting.owner.kind is Kind.SERVER and len(alike) == len(setting.context.cluster.nodes) > 1
+    is_of_all = setting.owner.kind is OwnerKind.SERVER and len(alike) == len(setting.context.cluster.nodes) > 1
     if not is_of_all or setting.field.usage:
         return setting
     return replace(setting, owner=replace(setting.owner, label="each server"))
 
 
-def _is_omitted_limit(setting: Setting) -> bool:
+def _is_omitted_limit(setting: RequestSetting) -> bool:
     return setting.field.is_limit and setting.is_absent and setting.number == 0
 
 
-def _listings(context: RequestContext, settings: list[Setting]) -> Iterator[tuple[str, Note]]:
+def _listings(context: RequestContext, settings: list[RequestSetting]) -> Iterator[tuple[str, Note]]:
     """Yield the notes that list, without blame, the settings which restrict the request. Each has its link's name.
 
     There is one note for each link and owner, such as ``stream ORDERS: max_msgs = 10, max_age = 1 h``.
@@ -339,14 +341,14 @@ def _listings(context: RequestContext, settings: list[Setting]) -> Iterator[tupl
         if _is_worth_listing(context, setting):
             owner = setting.owner
             # all servers get the same label, so that equal notes can share a line on the screen
-            label = "server" if owner.kind is Kind.SERVER else owner.label.rstrip(",")
+            label = "server" if owner.kind is OwnerKind.SERVER else owner.label.rstrip(",")
             assignments_by_place[setting.link, label, owner.node].append(setting.assignment)
     for (link, label, node), assignments in assignments_by_place.items():
         text = f"{label}: {first_few(dict.fromkeys(assignments), _MAX_SHOWN_SETTINGS)}"
         yield link, Note(text, node, is_setting=True)
 
 
-def _is_worth_listing(context: RequestContext, setting: Setting) -> bool:
+def _is_worth_listing(context: RequestContext, setting: RequestSetting) -> bool:
     """Tell whether a setting restricts an operation that the complaint can be about, and is not a server's default.
 
     Its owner must be at least likely to be involved. A consumer must be certain.
@@ -357,7 +359,7 @@ def _is_worth_listing(context: RequestContext, setting: Setting) -> bool:
     return is_involved and bool(setting.field.operations & context.operations) and setting.value != setting.field.usual
 
 
-def _has_seen_all_causes(context: RequestContext, owners: list[Owner]) -> bool:
+def _has_seen_all_causes(context: RequestContext, owners: list[SettingOwner]) -> bool:
     """Tell whether settings can cause the client's error, and an owner of each kind that has these was seen."""
     error = context.complaint.error
     kinds = kinds_that_cause(error)

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.model.timing import NANOSECONDS
 from symphony_doctor.model.words import uncapitalised
-from symphony_doctor.why.operations import Operation
+from symphony_doctor.why.operations import ClientOperation
 from symphony_doctor.why.settings.conditions import delivery, limits, logins, routing, streams, writes
 from symphony_doctor.why.settings.conditions.values import (
     always,
@@ -32,15 +32,15 @@ from symphony_doctor.why.settings.conditions.values import (
     is_past,
     is_positive,
 )
-from symphony_doctor.why.settings.model import Field, Kind, Unit, is_changed
+from symphony_doctor.why.settings.model import Field, OwnerKind, ValueUnit, is_changed
 
-_ALL: Final = frozenset(Operation)
-_CALL: Final = frozenset({Operation.CALL})
-_DECLARE: Final = frozenset({Operation.DECLARE})
-_WRITE: Final = frozenset({Operation.WRITE})
-_GET: Final = frozenset({Operation.GET})
-_WATCH: Final = frozenset({Operation.WATCH})
-_DELIVERY: Final = frozenset({Operation.WATCH, Operation.CONSUME})
+_ALL: Final = frozenset(ClientOperation)
+_CALL: Final = frozenset({ClientOperation.CALL})
+_DECLARE: Final = frozenset({ClientOperation.DECLARE})
+_WRITE: Final = frozenset({ClientOperation.WRITE})
+_GET: Final = frozenset({ClientOperation.GET})
+_WATCH: Final = frozenset({ClientOperation.WATCH})
+_DELIVERY: Final = frozenset({ClientOperation.WATCH, ClientOperation.CONSUME})
 _JETSTREAM: Final = _ALL - _CALL
 _STORED: Final = _JETSTREAM - _DECLARE
 
@@ -84,7 +84,7 @@ def _payload_limit_row(name: str, absent: int, fix: str, usual: int | None = Non
         "the account and the server applies.",
         fix=f"Send smaller messages, or use an object store. Otherwise {uncapitalised(fix)}. "
         "A client learns the limit when it connects",
-        unit=Unit.BYTES,
+        unit=ValueUnit.BYTES,
         restricts=is_limited,
         is_suspect=below(_SMALL_PAYLOAD),
         errors=_PAYLOAD,
@@ -131,7 +131,7 @@ def _validity_rows(owner: str, fix: str) -> tuple[Field, Field]:
             operations=_ALL,
             effect=expired,
             fix=fix,
-            unit=Unit.UNIX_TIME,
+            unit=ValueUnit.UNIX_TIME,
             restricts=is_past,
             fails=always,
             errors=errors,
@@ -143,7 +143,7 @@ def _validity_rows(owner: str, fix: str) -> tuple[Field, Field]:
             operations=_ALL,
             effect=early,
             fix=f"Check the clock of the issuer. {fix}",
-            unit=Unit.UNIX_TIME,
+            unit=ValueUnit.UNIX_TIME,
             restricts=logins.is_early,
             fails=is_future,
             errors=errors,
@@ -225,7 +225,7 @@ _USER: Final = (
         operations=_CALL,
         effect="The user may reply only for that long after a request.",
         fix=REISSUE_USER,
-        unit=Unit.NANOSECONDS,
+        unit=ValueUnit.NANOSECONDS,
         restricts=is_positive,
         is_suspect=below(NANOSECONDS // 10),
         link="permission",
@@ -305,7 +305,7 @@ def _storage_rows(name: str, errors: str) -> tuple[Field, Field]:
         effect="Each stream takes its max_bytes in full, or else its size.",
         fix="Lower max_bytes in the client's request or of other streams, or delete data. "
         f"Otherwise {uncapitalised(EDIT_ACCOUNT)}",
-        unit=Unit.BYTES,
+        unit=ValueUnit.BYTES,
         restricts=both(is_positive, limits.is_storage_in_question),
         errors=errors,
         usage=limits.account_bytes,
@@ -322,7 +322,7 @@ def _stream_bytes_row(name: str) -> Field:
         operations=_DECLARE,
         effect="The servers refuse a declaration with a larger max_bytes.",
         fix=f"Lower max_bytes in the client. Otherwise {uncapitalised(EDIT_ACCOUNT)}",
-        unit=Unit.BYTES,
+        unit=ValueUnit.BYTES,
         restricts=both(is_positive, limits.is_storage_in_question),
         errors=r"exceeds account limit max stream bytes|\b10122\b",
         evidence=limits.requested_size,
@@ -396,7 +396,7 @@ _EXPORT: Final = (
         operations=_ALL,
         effect="The server drops replies that take longer.",
         fix=_EDIT_EXPORT,
-        unit=Unit.NANOSECONDS,
+        unit=ValueUnit.NANOSECONDS,
         restricts=is_positive,
         is_suspect=either(below(NANOSECONDS // 10), has_timed_out),
     ),
@@ -447,7 +447,7 @@ _MAPPING: Final = (
 )
 
 
-def _capacity_row(name: str, unit: Unit, errors: str) -> Field:
+def _capacity_row(name: str, unit: ValueUnit, errors: str) -> Field:
     """Return the table's row for a stream's max_msgs or max_bytes. ``errors`` matches the errors of a full stream."""
     return Field(
         name,
@@ -473,8 +473,8 @@ def _feature_row(name: str, header: str, errors: str) -> Field:
 
 _STREAM: Final = (
     Field("name", words=r"stream name (is|can|in subject)"),
-    Field("description", absent="", unit=Unit.HIDDEN, words="stream description is too long"),
-    Field("metadata", unit=Unit.HIDDEN, words="stream metadata exceeds"),
+    Field("description", absent="", unit=ValueUnit.HIDDEN, words="stream description is too long"),
+    Field("metadata", unit=ValueUnit.HIDDEN, words="stream metadata exceeds"),
     Field(
         "subjects",
         operations=_WRITE,
@@ -533,21 +533,21 @@ _STREAM: Final = (
         operations=_WRITE,
         effect="The stream refuses a request with a larger payload, headers included.",
         fix="Send smaller messages, or raise max_msg_size. For a bucket it is the maximum value size",
-        unit=Unit.BYTES,
+        unit=ValueUnit.BYTES,
         restricts=is_positive,
         is_suspect=streams.is_smaller_than_origin,
         errors=r"message size exceeds maximum|\b10054\b",
         words="max message size",
     ),
-    _capacity_row("max_msgs", Unit.PLAIN, "maximum messages exceeded"),
-    _capacity_row("max_bytes", Unit.BYTES, "maximum bytes exceeded|message (is )?too? large"),
+    _capacity_row("max_msgs", ValueUnit.PLAIN, "maximum messages exceeded"),
+    _capacity_row("max_bytes", ValueUnit.BYTES, "maximum bytes exceeded|message (is )?too? large"),
     Field(
         "max_age",
         absent=0,
         operations=_STORED,
         effect="The stream removes older messages.",
         fix=_EDIT_STREAM,
-        unit=Unit.NANOSECONDS,
+        unit=ValueUnit.NANOSECONDS,
         restricts=is_positive,
         is_suspect=streams.expires_too_soon,
         evidence=streams.removed_messages,
@@ -609,7 +609,7 @@ _STREAM: Final = (
         effect="The servers delete a consumer that has no client for that long, "
         "and refuse a request for a longer time.",
         fix=_EDIT_STREAM,
-        unit=Unit.NANOSECONDS,
+        unit=ValueUnit.NANOSECONDS,
         restricts=is_positive,
         is_suspect=either(delivery.is_consumer_missing, below(NANOSECONDS)),
         errors=r"inactive threshold exceeds|\b10153\b",
@@ -671,12 +671,12 @@ _STREAM: Final = (
         errors="delete not permitted",
         words="deny message deletes",
     ),
-    Field("duplicate_window", absent=0, unit=Unit.NANOSECONDS, words="duplicates? window"),
+    Field("duplicate_window", absent=0, unit=ValueUnit.NANOSECONDS, words="duplicates? window"),
     Field("discard", absent="old", words="discard (new|policy)"),
     Field("storage", absent="file", words="storage type|file storage"),
     Field("compression", absent="none", words=r"\bcompression\b"),
     Field("first_seq", absent=0, words="first sequence"),
-    Field("subject_delete_marker_ttl", absent=0, unit=Unit.NANOSECONDS, words="subject delete marker"),
+    Field("subject_delete_marker_ttl", absent=0, unit=ValueUnit.NANOSECONDS, words="subject delete marker"),
     Field("persist_mode", absent="default"),
     Field("mirror_direct", absent=False),
     Field("republish", words=r"\brepublish\b"),
@@ -747,12 +747,12 @@ _ORIGIN: Final = (
 )
 
 
-def _pull_limit_row(name: str, unit: Unit, errors: str) -> Field:
+def _pull_limit_row(name: str, unit: ValueUnit, errors: str) -> Field:
     """Return the table's row for a limit that a consumer sets on each pull. ``errors`` matches its refusal."""
     return Field(
         name,
         absent=0,
-        operations=frozenset({Operation.CONSUME}),
+        operations=frozenset({ClientOperation.CONSUME}),
         effect="The consumer refuses a pull that asks for more.",
         fix="Let the client's fetch keep to this limit, or raise {name} of the consumer",
         unit=unit,
@@ -773,8 +773,8 @@ _CONSUMER: Final = (
         words=r"durable name|Durable and Name",
     ),
     Field("name", absent="", words=r"consumer name (is too long|can not|in subject)"),
-    Field("description", absent="", unit=Unit.HIDDEN, words="consumer description is too long"),
-    Field("metadata", unit=Unit.HIDDEN, words="consumer metadata exceeds"),
+    Field("description", absent="", unit=ValueUnit.HIDDEN, words="consumer description is too long"),
+    Field("metadata", unit=ValueUnit.HIDDEN, words="consumer metadata exceeds"),
     Field(
         "pause_until",
         operations=_DELIVERY,
@@ -786,7 +786,7 @@ _CONSUMER: Final = (
     Field(
         "max_waiting",
         absent=512,
-        operations=frozenset({Operation.CONSUME}),
+        operations=frozenset({ClientOperation.CONSUME}),
         effect="The consumer refuses a pull while that many are waiting. Some libraries report a timeout.",
         fix="Use fewer simultaneous fetches, or create the consumer again with a higher max_waiting",
         restricts=is_positive,
@@ -827,7 +827,7 @@ _CONSUMER: Final = (
     ),
     Field(
         "deliver_subject",
-        operations=frozenset({Operation.CONSUME}),
+        operations=frozenset({ClientOperation.CONSUME}),
         effect="With a deliver_subject it is a push consumer, which refuses pulls. "
         "Without a deliver_group it has one client.",
         fix="Subscribe in the way that the consumer was created for, or use a consumer of another name",
@@ -872,7 +872,7 @@ _CONSUMER: Final = (
         operations=_DELIVERY,
         effect="These times replace ack_wait: it delivers a message again that is not acknowledged within them.",
         fix=_EDIT_CONSUMER,
-        unit=Unit.NANOSECONDS,
+        unit=ValueUnit.NANOSECONDS,
         is_suspect=both(delivery.is_named, either(delivery.starts_early, delivery.has_redelivered)),
         evidence=delivery.redeliveries,
         words=r"\bback ?off\b",
@@ -883,7 +883,7 @@ _CONSUMER: Final = (
         operations=_DELIVERY,
         effect="It delivers a message again that is not acknowledged in that time.",
         fix="Acknowledge in time, fetch fewer messages at once, or raise ack_wait",
-        unit=Unit.NANOSECONDS,
+        unit=ValueUnit.NANOSECONDS,
         restricts=both(is_positive, delivery.needs_acknowledgements),
         is_suspect=both(delivery.is_named, either(below(NANOSECONDS), delivery.has_redelivered)),
         evidence=delivery.redeliveries,
@@ -892,7 +892,7 @@ _CONSUMER: Final = (
     Field(
         "ack_policy",
         absent="none",
-        operations=frozenset({Operation.CONSUME}),
+        operations=frozenset({ClientOperation.CONSUME}),
         effect="It takes no acknowledgements, and never delivers a message again.",
         fix=_NEW_CONSUMER,
         restricts=delivery.ignores_acknowledgements,
@@ -921,24 +921,24 @@ _CONSUMER: Final = (
         operations=_DELIVERY,
         effect="The servers delete it after that time without a client.",
         fix=_EDIT_CONSUMER,
-        unit=Unit.NANOSECONDS,
+        unit=ValueUnit.NANOSECONDS,
         restricts=is_positive,
         is_suspect=below(NANOSECONDS),
     ),
-    _pull_limit_row("max_batch", Unit.PLAIN, "exceeded max ?(request)? ?batch|max ?batch exceeded"),
-    _pull_limit_row("max_expires", Unit.NANOSECONDS, "exceeded max ?(request)? ?expires"),
-    _pull_limit_row("max_bytes", Unit.BYTES, "exceeded max ?(request)? ?max ?bytes"),
+    _pull_limit_row("max_batch", ValueUnit.PLAIN, "exceeded max ?(request)? ?batch|max ?batch exceeded"),
+    _pull_limit_row("max_expires", ValueUnit.NANOSECONDS, "exceeded max ?(request)? ?expires"),
+    _pull_limit_row("max_bytes", ValueUnit.BYTES, "exceeded max ?(request)? ?max ?bytes"),
     Field(
         "priority_groups",
-        operations=frozenset({Operation.CONSUME}),
+        operations=frozenset({ClientOperation.CONSUME}),
         effect="With its priority_policy, the consumer refuses a pull that names none of these groups.",
         fix="Let the client name one of these groups in its fetch",
         errors="priority group missing|invalid priority group",
         words="priority ?groups?",
     ),
     Field("priority_policy", absent="none"),
-    Field("priority_timeout", absent=0, unit=Unit.NANOSECONDS, words="PinnedTTL"),
-    Field("idle_heartbeat", absent=0, unit=Unit.NANOSECONDS, words="heart ?beats?"),
+    Field("priority_timeout", absent=0, unit=ValueUnit.NANOSECONDS, words="PinnedTTL"),
+    Field("idle_heartbeat", absent=0, unit=ValueUnit.NANOSECONDS, words="heart ?beats?"),
     Field("flow_control", absent=False),
     Field("sample_freq", absent="", words="sampling configuration"),
     Field("num_replicas", absent=0, words="replica count exceeds|config replicas must|replicas count cannot"),
@@ -957,7 +957,7 @@ def _server_storage_row(name: str, errors: str) -> Field:
         effect="Each replica on the server takes its max_bytes in full, or else its size.",
         fix="Lower max_bytes in the client's request or of other streams, or delete data. "
         f"Otherwise {uncapitalised(_EDIT_SERVERS)}",
-        unit=Unit.BYTES,
+        unit=ValueUnit.BYTES,
         restricts=is_positive,
         errors=errors,
         usage=limits.server_bytes,
@@ -976,7 +976,7 @@ _SERVER: Final = (
         "The server closes the route if that control line "
         "is 16 times as long.",
         fix="End the subscriptions that are not needed, and let the client use one name for its queue group",
-        unit=Unit.BYTES,
+        unit=ValueUnit.BYTES,
         restricts=routing.overflows_route_line,
         fails=always,
         evidence=routing.queue_groups,
@@ -988,7 +988,7 @@ _SERVER: Final = (
         operations=_ALL,
         effect="The server disconnects a client that sends a longer line: a login with a large JWT, or a long subject.",
         fix=f"Shorten the subject, or the permission lists of the user. Otherwise {uncapitalised(_EDIT_SERVERS)}",
-        unit=Unit.BYTES,
+        unit=ValueUnit.BYTES,
         restricts=both(is_positive, is_about_client),
         errors=r"max(imum)? control line",
         usual=4096,
@@ -1019,7 +1019,7 @@ _SERVER: Final = (
         operations=_ALL,
         effect="The server disconnects a client for which more data waits.",
         fix=f"Let the client read faster. Otherwise {uncapitalised(_EDIT_SERVERS)}",
-        unit=Unit.BYTES,
+        unit=ValueUnit.BYTES,
         restricts=below(64 * 1024**2),
         errors="slow consumer(?!.{0,20}dropped)",
     ),
@@ -1068,7 +1068,7 @@ _SERVER: Final = (
 _EDIT_HEADER: Final = "Correct or remove this header in the client"
 
 
-def _header_row(name: str, words: str, effect: str, unit: Unit = Unit.PLAIN) -> Field:
+def _header_row(name: str, words: str, effect: str, unit: ValueUnit = ValueUnit.PLAIN) -> Field:
     return Field(name, effect=effect, fix=_EDIT_HEADER, unit=unit, words=words)
 
 
@@ -1095,7 +1095,7 @@ _HEADERS: Final = (
         "Nats-Expected-Last-Msg-Id",
         r"wrong last msg ID|\b10070\b",
         "It must be the Nats-Msg-Id of the last message of the stream.",
-        Unit.HIDDEN,
+        ValueUnit.HIDDEN,
     ),
     Field(
         "Nats-Msg-Id",
@@ -1103,7 +1103,7 @@ _HEADERS: Final = (
         effect="The stream acknowledges a message whose ID it has seen within that window as a duplicate, "
         "and drops it.",
         fix="Let the client give each different message another ID in this header",
-        unit=Unit.HIDDEN,
+        unit=ValueUnit.HIDDEN,
         fails=writes.has_only_duplicates,
         is_suspect=writes.has_duplicates,
         evidence=writes.duplicates,
@@ -1161,23 +1161,23 @@ _HEADERS: Final = (
     ),
 )
 
-FIELDS: Final[dict[Kind, tuple[Field, ...]]] = {
-    Kind.USER: _USER,
-    Kind.ACCOUNT: _ACCOUNT,
-    Kind.STORAGE: _STORAGE,
-    Kind.EXPORT: _EXPORT,
-    Kind.MAPPING: _MAPPING,
-    Kind.STREAM: _STREAM,
-    Kind.OTHER_STREAM: _OTHER_STREAM,
-    Kind.ORIGIN: _ORIGIN,
-    Kind.CONSUMER: _CONSUMER,
-    Kind.SERVER: _SERVER,
-    Kind.HEADERS: _HEADERS,
+FIELDS: Final[dict[OwnerKind, tuple[Field, ...]]] = {
+    OwnerKind.USER: _USER,
+    OwnerKind.ACCOUNT: _ACCOUNT,
+    OwnerKind.STORAGE: _STORAGE,
+    OwnerKind.EXPORT: _EXPORT,
+    OwnerKind.MAPPING: _MAPPING,
+    OwnerKind.STREAM: _STREAM,
+    OwnerKind.OTHER_STREAM: _OTHER_STREAM,
+    OwnerKind.ORIGIN: _ORIGIN,
+    OwnerKind.CONSUMER: _CONSUMER,
+    OwnerKind.SERVER: _SERVER,
+    OwnerKind.HEADERS: _HEADERS,
 }
 """The rows for each kind of owner. Among equally certain causes, an earlier row comes first."""
 
 
-def kinds_that_cause(error: str) -> set[Kind]:
+def kinds_that_cause(error: str) -> set[OwnerKind]:
     """Return the kinds of owners that have a setting which can cause an error."""
     kinds = set()
     for kind, fields in FIELDS.items():

@@ -18,7 +18,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from symphony_doctor.backup.kept.export import Place, export_streams
+from symphony_doctor.backup.kept.export import StreamLocation, export_streams
 from symphony_doctor.backup.kept.presence import has_messages, has_reached
 from symphony_doctor.backup.restore.follower_plan import whole_plan
 from symphony_doctor.backup.restore.gaps import lacks_messages
@@ -27,18 +27,18 @@ from symphony_doctor.backup.restore.origins import Key
 from symphony_doctor.backup.restore.plan import (
     RestoreAction,
     RestorePlan,
-    Selection,
-    Situation,
+    RestoreSelection,
+    RestoreSituation,
     backup_id,
     is_original,
     is_restored,
 )
-from symphony_doctor.backup.restore.result import Result
+from symphony_doctor.backup.restore.result import RestoreResult
 from symphony_doctor.backup.restore.run import LOGIN_LASTS
 from symphony_doctor.changes import journal as journals
-from symphony_doctor.changes.session import Change, ChangeSession
+from symphony_doctor.changes.session import ChangeSession, ConfirmedChange
 from symphony_doctor.errors import NotDoneError
-from symphony_doctor.formats.backup_manifest import Manifest, SavedAccount, SavedStream
+from symphony_doctor.formats.backup_manifest import BackupManifest, SavedAccount, SavedStream
 from symphony_doctor.formats.nats.s2 import S2Error
 from symphony_doctor.jetstream.closing import is_replacing, restoring
 from symphony_doctor.jetstream.errors import FAILURES
@@ -50,7 +50,7 @@ from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.keys import operator_keys, system_account
 from symphony_doctor.model.lookup import account_name, by_key
 from symphony_doctor.model.restore_points import SECOND_COPIES, KeptStream
-from symphony_doctor.model.steps import Aside
+from symphony_doctor.model.steps import BackupLocation
 from symphony_doctor.model.words import first_few, plural
 from symphony_doctor.operations import files, restore_points
 from symphony_doctor.repairs.step_io import shells_with_points
@@ -59,7 +59,7 @@ from symphony_doctor.sources.backups import Backup
 from symphony_doctor.workflows.backup.restore import (
     READ_SUBJECTS,
     ask_names,
-    carry_out,
+    execute_restore,
     read_situation,
     wait_for_meta_group,
 )
@@ -82,7 +82,7 @@ def snapshot_folder(session: ChangeSession) -> Iterator[Path]:
         shutil.rmtree(folder, ignore_errors=True)
 
 
-async def restore_kept(change: Change) -> str:
+async def restore_from_points(change: ConfirmedChange) -> str:
     """Restore the streams that the servers have deleted and that restore points still have. Return a summary.
 
     A restore point has a node's stream files from before a risky start. The most complete replica of each lost stream
@@ -92,7 +92,7 @@ async def restore_kept(change: Change) -> str:
     session = change.session
     await wait_for_meta_group(session)
     # this compares each restore point with its store, so that only the lost streams remain in it
-    await change.net.settle(shells_with_points(session))
+    await change.start_protection.settle(shells_with_points(session))
     await session.observe()
     places = _places(session)
     if not places:
@@ -128,7 +128,7 @@ async def restore_kept(change: Change) -> str:
     raise NotDoneError(f"the restore points still have {names}. {problems[0]}")
 
 
-def _places(session: ChangeSession) -> list[Place]:
+def _places(session: ChangeSession) -> list[StreamLocation]:
     """Return each restore point of the cluster with the streams in it, which are those that its server has lost.
 
     Raises ``NotDoneError`` if a restore point cannot be read, or has not been compared with its store yet.
@@ -144,11 +144,11 @@ def _places(session: ChangeSession) -> list[Place]:
             if not point.is_compared:
                 raise NotDoneError(f"cannot compare {point.path}, until {node.name} runs and has a meta leader")
             streams = frozenset((stream.account, stream.name) for stream in point.streams)
-            places.append(Place(shells[node.name], point.path, streams))
+            places.append(StreamLocation(shells[node.name], point.path, streams))
     return places
 
 
-async def _move_to_second_copies(copies: Iterable[tuple[Place, Key]], session: ChangeSession) -> None:
+async def _move_to_second_copies(copies: Iterable[tuple[StreamLocation, Key]], session: ChangeSession) -> None:
     """Move replicas out of their restore points into new folders of second copies, and warn of each.
 
     These replicas can have messages that the cluster will lack, so only their owners may remove them. ``copies`` has
@@ -156,16 +156,16 @@ async def _move_to_second_copies(copies: Iterable[tuple[Place, Key]], session: C
     """
     for place, keys in by_key(copies).items():
         base_path = f"{posixpath.dirname(place.path)}/{SECOND_COPIES}"
-        folder = Aside(base_path).marked(secrets.token_hex(3))
+        folder = BackupLocation(base_path).marked(secrets.token_hex(3))
         for key in keys:
             stream = KeptStream(*key)
             target = f"{folder}/{stream.directory}"
             await files.make_directories(place.shell, posixpath.dirname(target))
-            await files.move(place.shell, f"{place.path}/{stream.directory}", target, is_aside=True)
+            await files.move(place.shell, f"{place.path}/{stream.directory}", target, is_moved=True)
             session.dialogue.warn(f"{place.shell.name} has a different copy of {stream.name}. It stays in {folder}")
 
 
-def _first_read_at(session: ChangeSession, places: Sequence[Place]) -> datetime:
+def _first_read_at(session: ChangeSession, places: Sequence[StreamLocation]) -> datetime:
     """Return the time at which these restore points were first read. If that is now, record it in the journal.
 
     The time serves as the ID of the backup that is made from them, so that a later run continues an interrupted one.
@@ -180,11 +180,11 @@ def _first_read_at(session: ChangeSession, places: Sequence[Place]) -> datetime:
     return now
 
 
-def _manifest(cluster: Cluster, streams: Iterable[SavedStream], started_at: datetime) -> Manifest:
+def _manifest(cluster: Cluster, streams: Iterable[SavedStream], started_at: datetime) -> BackupManifest:
     """Return the manifest of a temporary backup of these streams, with the identity of the running cluster."""
     saved = tuple(streams)
     accounts = sorted({stream.account for stream in saved})
-    return Manifest(
+    return BackupManifest(
         started_at=started_at,
         finished_at=started_at,
         cluster=cluster.name,
@@ -196,7 +196,7 @@ def _manifest(cluster: Cluster, streams: Iterable[SavedStream], started_at: date
 
 
 async def _restore(
-    backup: Backup, situation: Situation, present: set[Key], session: ChangeSession
+    backup: Backup, situation: RestoreSituation, present: set[Key], session: ChangeSession
 ) -> tuple[set[Key], list[str]]:
     """Restore those streams of a backup made from restore points that are not ``present`` in the cluster.
 
@@ -214,10 +214,10 @@ async def _restore(
         lacks_data=dict.fromkeys(lacking, True),
     )
     plan = _confirmed_plan(situation, session)
-    result = Result()
+    result = RestoreResult()
     if plan.changes:
         recorder = Recorder(session.journal, backup_id(backup.manifest))
-        result = await carry_out(backup, plan, history, recorder, session)
+        result = await execute_restore(backup, plan, history, recorder, session)
     for key, folders in result.copies.items():
         session.dialogue.warn(f"The former stream {plan.label(key)} is saved in {', '.join(folders)}")
     for note in (*plan.notes, *result.notes):
@@ -235,7 +235,7 @@ async def _restore(
     return verified - rebuilt, [*_problems(plan, result), *problems]
 
 
-async def _present_streams(backup: Backup, situation: Situation, session: ChangeSession) -> set[Key]:
+async def _present_streams(backup: Backup, situation: RestoreSituation, session: ChangeSession) -> set[Key]:
     """Return the streams of a backup made from restore points that need no restore, because the cluster has their data.
 
     Either the journal shows that an earlier run has restored a stream, or the live stream returns every saved message
@@ -267,7 +267,7 @@ async def _present_streams(backup: Backup, situation: Situation, session: Change
     return present
 
 
-def _open_stream(situation: Situation, key: Key) -> StreamRecord | None:
+def _open_stream(situation: RestoreSituation, key: Key) -> StreamRecord | None:
     """Return a live stream; ``None`` if it does not exist, or if an interrupted restore has closed it to clients."""
     live = situation.streams.get(key)
     if live is None or restoring(live.config) or is_replacing(live.config):
@@ -275,7 +275,7 @@ def _open_stream(situation: Situation, key: Key) -> StreamRecord | None:
     return live
 
 
-def _continued_streams(backup: Backup, situation: Situation) -> set[Key]:
+def _continued_streams(backup: Backup, situation: RestoreSituation) -> set[Key]:
     """Return the live streams that have gone on beyond their copies in restore points, without a proven loss.
 
     Their limits or consumers may have removed the older messages. Replacing such a stream would lose the newer ones.
@@ -302,19 +302,19 @@ def _on_no_disk(cluster: Cluster, keys: Iterable[Key]) -> set[Key]:
     return set(keys) - {(stream.account, stream.name) for stream in stored_streams}
 
 
-def _confirmed_plan(situation: Situation, session: ChangeSession) -> RestorePlan:
+def _confirmed_plan(situation: RestoreSituation, session: ChangeSession) -> RestorePlan:
     """Plan with the names of ``--yes-destructive``, and ask a person for each further stream that is in the way."""
     confirmed = session.options.confirmed
-    plan = whole_plan(situation, Selection(confirmed=confirmed))
+    plan = whole_plan(situation, RestoreSelection(confirmed=confirmed))
     if not session.dialogue.can_ask:
         return plan
     for step in plan.streams:
         if step.action is RestoreAction.UNCONFIRMED:
             session.dialogue.warn(f"Stream {plan.label(step.saved.key)} exists. {step.reason}")
-    return whole_plan(situation, Selection(confirmed=confirmed | ask_names(plan, session.dialogue)))
+    return whole_plan(situation, RestoreSelection(confirmed=confirmed | ask_names(plan, session.dialogue)))
 
 
-def _problems(plan: RestorePlan, result: Result) -> Iterator[str]:
+def _problems(plan: RestorePlan, result: RestoreResult) -> Iterator[str]:
     """Yield the reason for each stream of a plan that is not restored."""
     for step in plan.streams:
         label = plan.label(step.saved.key)

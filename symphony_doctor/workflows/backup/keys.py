@@ -11,16 +11,16 @@ from secrets import token_hex
 from msgspec import DecodeError, Struct, field
 
 from symphony_doctor.backup.keys import text as key_text
-from symphony_doctor.backup.keys.comparison import MISSING, Comparison
-from symphony_doctor.backup.keys.writing import ACTION, WholeBucketOnly, Writer, require_single_writes, undo_file
+from symphony_doctor.backup.keys.comparison import MISSING, BucketComparison
+from symphony_doctor.backup.keys.writing import ACTION, KeyWriter, WholeBucketOnly, require_single_writes, undo_file
 from symphony_doctor.backup.restore.origins import OriginIndex
-from symphony_doctor.backup.restore.plan import Selection, account_names, require_same_installation
+from symphony_doctor.backup.restore.plan import RestoreSelection, account_names, require_same_installation
 from symphony_doctor.backup.restore.run import LOGIN_LASTS
-from symphony_doctor.backup.restore.text import retyped
+from symphony_doctor.backup.restore.text import rewrite_command
 from symphony_doctor.backup.saved_gaps import find_gaps, gap_warning
-from symphony_doctor.changes.journal import BEGAN, DONE, FAILED, UNDONE, JournalEntry, StepRecord, last_entry_by_step
+from symphony_doctor.changes.journal import BEGAN, DONE, FAILED, UNDONE, JournalEntry, StepJournal, last_entry_by_step
 from symphony_doctor.changes.session import ChangeSession
-from symphony_doctor.changes.temporary_keys import AccountClients, Login
+from symphony_doctor.changes.temporary_keys import AccountClients, RenewableLogin
 from symphony_doctor.console.output import write_json
 from symphony_doctor.errors import InputError, UsageError
 from symphony_doctor.formats.backup_manifest import SavedFile, SavedStream
@@ -31,7 +31,7 @@ from symphony_doctor.model.action import Access, RepairFailed, RepairRefused
 from symphony_doctor.model.command import shell_line
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.server_versions import MIRROR_CHECKS_REVISIONS
-from symphony_doctor.sources.backups import Backup, is_fuller, other_backups
+from symphony_doctor.sources.backups import Backup, has_lost_messages_since, other_backups
 from symphony_doctor.workflows.access_step import (
     accounts_needing_keys,
     get_system_account,
@@ -53,7 +53,7 @@ class KeyCommand(Struct, frozen=True):
     only_missing: bool = False
     """``--missing``: restore only the keys that are deleted or damaged in the cluster"""
     is_diff: bool = False
-    logins: dict[str, Login] = {}
+    logins: dict[str, RenewableLogin] = {}
     """the open logins, by the public key of their account"""
     stack: AsyncExitStack = field(default_factory=AsyncExitStack)
     """holds the logins and the locks until the keys are written"""
@@ -63,7 +63,7 @@ class KeyCommand(Struct, frozen=True):
         """Tell whether the command writes no keys."""
         return self.is_diff or self.session.options.dry_run
 
-    async def run(self, selection: Selection) -> int:
+    async def run(self, selection: RestoreSelection) -> int:
         """Compare the selected buckets with the cluster, show the differences, and return the exit status.
 
         Unless this is a diff or a dry run, the operator is then asked, and the saved keys are written back.
@@ -95,7 +95,7 @@ class KeyCommand(Struct, frozen=True):
                 plan_id = await self._restore(clients, buckets, has_change_begun)
         return self._report(buckets, plan_id)
 
-    def _report(self, buckets: list[Comparison], plan_id: str) -> int:
+    def _report(self, buckets: list[BucketComparison], plan_id: str) -> int:
         """Show the result, and return the exit status. ``plan_id`` is empty unless a restore was applied.
 
         The status is 1 after an error, if ``--keys`` matches nothing, or if a restore leaves work undone.
@@ -104,7 +104,7 @@ class KeyCommand(Struct, frozen=True):
         is_complete = not any(bucket.has_errors for bucket in buckets)
         if self.patterns and _matches_nothing(buckets):
             is_complete = False
-            dialogue.tell("No key of the backup matches --keys. Use '>' for all, or --at for another backup.")
+            dialogue.notify("No key of the backup matches --keys. Use '>' for all, or --at for another backup.")
         if not self._is_read_only:
             if _has_work_left(buckets):
                 is_complete = False
@@ -114,7 +114,7 @@ class KeyCommand(Struct, frozen=True):
             write_json(key_text.document(self.backup, buckets, plan_id) | {"complete": is_complete}, dialogue.secrets)
         return 0 if is_complete else 1
 
-    def _select_buckets(self, selection: Selection) -> list[Comparison]:
+    def _select_buckets(self, selection: RestoreSelection) -> list[BucketComparison]:
         """Return an empty comparison for each selected bucket.
 
         Raises ``UsageError`` or ``InputError`` if no bucket is selected, or ``--stream`` names another kind of stream.
@@ -131,7 +131,7 @@ class KeyCommand(Struct, frozen=True):
                 raise UsageError(f"--stream: {stream.name} is not a bucket or an object store, so it has no keys")
         if not buckets:
             raise UsageError("the backup has no bucket or object store of these accounts")
-        return [Comparison(self.backup, bucket, self.patterns) for bucket in buckets]
+        return [BucketComparison(self.backup, bucket, self.patterns) for bucket in buckets]
 
     def _refer_to_origin(self, mirror: SavedStream) -> str:
         """Return the error text for a selected mirror, with the command for its origin if the backup has that."""
@@ -156,14 +156,16 @@ class KeyCommand(Struct, frozen=True):
 
     def _same_command_for(self, backup: Backup, stream_key: tuple[str, str]) -> str:
         """Return the command that the user typed, changed to select one stream in ``backup``."""
-        return retyped(self.session.options.typed, self.backup, backup.folder, *self._stream_options(stream_key))
+        return rewrite_command(
+            self.session.options.typed, self.backup, backup.folder, *self._stream_options(stream_key)
+        )
 
-    def _backup_command(self, verb: str, comparison: Comparison) -> str:
+    def _backup_command(self, verb: str, comparison: BucketComparison) -> str:
         """Return the command ``backup VERB`` for one bucket of this backup."""
         options = self._stream_options(comparison.saved.key)
         return _command_with_same_access(self.session, "backup", verb, str(self.backup.folder), *options)
 
-    def _suggest_other_backups(self, buckets: list[Comparison]) -> None:
+    def _suggest_other_backups(self, buckets: list[BucketComparison]) -> None:
         """Give each bucket without ``advice`` the command for the newest other backup that may suit it better."""
         unadvised_by_key = {bucket.saved.key: bucket for bucket in buckets if not bucket.advice}
         for other in other_backups(self.backup):
@@ -202,7 +204,7 @@ class KeyCommand(Struct, frozen=True):
         return True
 
     @asynccontextmanager
-    async def _writer(self, clients: AccountClients, comparison: Comparison) -> AsyncIterator[Writer]:
+    async def _writer(self, clients: AccountClients, comparison: BucketComparison) -> AsyncIterator[KeyWriter]:
         """Yield a writer for a bucket, on a new connection.
 
         Logins are reused, because each one can push a JWT. A connection would not survive a slow confirmation.
@@ -211,9 +213,9 @@ class KeyCommand(Struct, frozen=True):
         if account not in self.logins:
             self.logins[account] = await self.stack.enter_async_context(clients.log_in(Access(account, _SUBJECTS)))
         async with clients.connect(self.logins[account]) as client:
-            yield Writer(client, comparison.bucket, is_serial=_has_old_mirror(self.session, comparison.saved.name))
+            yield KeyWriter(client, comparison.bucket, is_serial=_has_old_mirror(self.session, comparison.saved.name))
 
-    async def _compare(self, clients: AccountClients, comparison: Comparison) -> None:
+    async def _compare(self, clients: AccountClients, comparison: BucketComparison) -> None:
         """Compare a bucket with the cluster, and plan its restore unless it is a diff.
 
         A failure becomes the comparison's ``error``. A dry run without credentials only reads the saved keys.
@@ -245,7 +247,7 @@ class KeyCommand(Struct, frozen=True):
                 comparison.error = str(error)
                 comparison.advice = []
 
-    async def _prepare_restore(self, writer: Writer, comparison: Comparison) -> None:
+    async def _prepare_restore(self, writer: KeyWriter, comparison: BucketComparison) -> None:
         """Mark the keys to restore, remove the orphaned chunks of unfinished restores, and check that the keys fit.
 
         Chunks are the pieces of an object. An interrupted upload leaves some that belong to no object.
@@ -262,7 +264,7 @@ class KeyCommand(Struct, frozen=True):
         if comparison.pending:
             await writer.check(comparison, comparison.pending)
 
-    async def _restore(self, clients: AccountClients, buckets: list[Comparison], has_change_begun: bool) -> str:
+    async def _restore(self, clients: AccountClients, buckets: list[BucketComparison], has_change_begun: bool) -> str:
         """Write the pending keys, with a journal step for each bucket. Return the plan ID that ``fix undo`` takes.
 
         ``has_change_begun`` means that the command is inside ``session.change`` already, and so holds the locks.
@@ -286,12 +288,12 @@ class KeyCommand(Struct, frozen=True):
         return plan_id
 
 
-def _matches_nothing(buckets: list[Comparison]) -> bool:
+def _matches_nothing(buckets: list[BucketComparison]) -> bool:
     """Tell whether all buckets were compared without an error, and none has a matching key, saved or live."""
     return not any(bucket.matched or bucket.keys or bucket.error for bucket in buckets)
 
 
-def _has_work_left(buckets: list[Comparison]) -> bool:
+def _has_work_left(buckets: list[BucketComparison]) -> bool:
     """Tell whether a restore has left keys unwritten, or a bucket needs another command."""
     has_unwritten_keys = any(bucket.pending for bucket in buckets)
     # the backup has no matching key in such a bucket, and its advice names a command that can help
@@ -299,7 +301,7 @@ def _has_work_left(buckets: list[Comparison]) -> bool:
     return has_unwritten_keys or needs_other_command
 
 
-def _describe_alternative(bucket: Comparison, other_copy: SavedStream, *, is_newer: bool) -> str:
+def _describe_alternative(bucket: BucketComparison, other_copy: SavedStream, *, is_newer: bool) -> str:
     """Name the advantage of another backup, if its copy of a bucket may have keys that the chosen backup lacks.
 
     A backup that ``is_newer`` than the chosen one must have later writes. An older one must precede the last deletion
@@ -310,7 +312,7 @@ def _describe_alternative(bucket: Comparison, other_copy: SavedStream, *, is_new
     # `deleted_at` is a sequence number, not a time
     if other_copy.last_seq < bucket.deleted_at:
         return "backup from before an earlier deletion"
-    if is_fuller(other_copy, bucket.saved):
+    if has_lost_messages_since(other_copy, bucket.saved):
         return "fuller backup"
     return ""
 
@@ -348,7 +350,7 @@ async def undo(session: ChangeSession, entry: JournalEntry) -> str:
     temporary signing key that no option permits, the operator is asked. Raises ``RepairRefused`` without a login,
     and ``RepairFailed`` if a key cannot be reverted.
     """
-    record = StepRecord(session.journal, entry)
+    record = StepJournal(session.journal, entry)
     account = entry.parameters["account"]
     stream = entry.parameters["stream"]
     # read before `propose_keys` turns the option on in a terminal
@@ -364,7 +366,7 @@ async def undo(session: ChangeSession, entry: JournalEntry) -> str:
         clients.client(Access(account, _SUBJECTS)) as client,
     ):
         try:
-            writer = Writer(client, Bucket(stream), is_serial=_has_old_mirror(session, stream))
+            writer = KeyWriter(client, Bucket(stream), is_serial=_has_old_mirror(session, stream))
             failures = await writer.undo(record)
         except (OSError, DecodeError) as error:
             raise RepairFailed(f"cannot read the former values: {error}") from None

@@ -13,39 +13,39 @@ from msgspec.structs import replace
 
 from symphony_doctor.backup.digests import damaged_files
 from symphony_doctor.backup.identity import decrypt_identity
-from symphony_doctor.backup.keys.comparison import MISSING, Comparison
+from symphony_doctor.backup.keys.comparison import MISSING, BucketComparison
 from symphony_doctor.backup.restore import history as restore_history
 from symphony_doctor.backup.restore.clients import client_notes, read_imports
 from symphony_doctor.backup.restore.follower_plan import whole_plan
 from symphony_doctor.backup.restore.gaps import lacks_messages, with_other_copies
-from symphony_doctor.backup.restore.history import History, Recorder
-from symphony_doctor.backup.restore.nodes import FileStep, State, plan_files, saved_node, write_files
+from symphony_doctor.backup.restore.history import Recorder, RestoreHistory
+from symphony_doctor.backup.restore.nodes import FileDecision, TargetFileState, plan_files, saved_node, write_files
 from symphony_doctor.backup.restore.origins import Key
 from symphony_doctor.backup.restore.plan import (
     RECREATED,
     RestoreAction,
     RestorePlan,
-    Selection,
-    Situation,
+    RestoreSelection,
+    RestoreSituation,
     backup_id,
     require_same_installation,
     select,
     with_pushed,
 )
-from symphony_doctor.backup.restore.result import Result
-from symphony_doctor.backup.restore.run import LOGIN_LASTS, Restore, upload_size
-from symphony_doctor.backup.restore.text import document, plan_lines, result_lines, retyped
+from symphony_doctor.backup.restore.result import RestoreResult
+from symphony_doctor.backup.restore.run import LOGIN_LASTS, RestoreExecution, upload_size
+from symphony_doctor.backup.restore.text import document, plan_lines, result_lines, rewrite_command
 from symphony_doctor.backup.saved_gaps import find_gaps
 from symphony_doctor.changes.access import endpoints_of
 from symphony_doctor.changes.dialogue import Dialogue
 from symphony_doctor.changes.repair_access import system_user
-from symphony_doctor.changes.session import ChangeSession, Declined, Outdated
+from symphony_doctor.changes.session import ChangeSession, ClusterChanged, Declined
 from symphony_doctor.console.output import write_json
 from symphony_doctor.errors import InputError, UsageError
 from symphony_doctor.formats.backup_manifest import WHOLE_NAME, BadBackupError, SavedAccount, SavedFile, SavedStream
 from symphony_doctor.formats.nats.jwt import Jwt, JwtError, decode
 from symphony_doctor.formats.printable import one_line
-from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.jetstream.client import JetStreamClient
 from symphony_doctor.jetstream.errors import FAILURES, RequestFailed
 from symphony_doctor.jetstream.login import connect
 from symphony_doctor.jetstream.server_reports import read_all_streams, read_state
@@ -54,11 +54,11 @@ from symphony_doctor.model.action import Access, RepairRefused
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import confirmation, doctor_command, shell_line
 from symphony_doctor.model.keys import has_seed, trusted_signers
-from symphony_doctor.model.sizes import size_words
+from symphony_doctor.model.sizes import format_size
 from symphony_doctor.model.words import plural
 from symphony_doctor.operations.shell import NodeShell
 from symphony_doctor.polling import poll
-from symphony_doctor.reports.stream_progress import Progress
+from symphony_doctor.reports.stream_progress import StreamWorkProgress
 from symphony_doctor.safety.stopping import deleted_accounts
 from symphony_doctor.sources.backups import Backup, other_backups
 from symphony_doctor.workflows.access_step import (
@@ -88,7 +88,7 @@ def require_intact(backup: Backup, files: Iterable[SavedFile]) -> None:
 
 
 def select_or_offer(
-    backup: Backup, selection: Selection, session: ChangeSession
+    backup: Backup, selection: RestoreSelection, session: ChangeSession
 ) -> tuple[list[str], list[SavedStream]]:
     """Return the keys of the accounts and the saved streams that the ``selection`` names in a backup.
 
@@ -109,12 +109,12 @@ def select_or_offer(
             has_further_accounts = any(key not in saved_accounts for key in account_keys)
             has_further_streams = any(stream.key not in saved_streams for stream in streams)
             if has_further_accounts or has_further_streams:
-                command = retyped(session.options.typed, backup, other.folder)
+                command = rewrite_command(session.options.typed, backup, other.folder)
                 raise UsageError(f"{error}. Another backup has it:\n  {command}") from None
         raise
 
 
-async def restore(backup: Backup, selection: Selection, session: ChangeSession) -> int:
+async def restore(backup: Backup, selection: RestoreSelection, session: ChangeSession) -> int:
     """Restore accounts and streams into a running cluster, and return the exit status.
 
     This function checks the preconditions: the selected files are intact, the cluster runs and has the backup's
@@ -160,7 +160,7 @@ def _announce_slow_verification(files: Sequence[SavedFile], dialogue: Dialogue) 
     """Tell the operator that the files are being verified, if they are so large that this takes a while."""
     total_bytes = sum(file.size for file in files)
     if total_bytes > _SLOW_VERIFICATION_BYTES:
-        dialogue.warn(f"Verifying {size_words(total_bytes)} of the backup")
+        dialogue.warn(f"Verifying {format_size(total_bytes)} of the backup")
 
 
 def read_jwt(backup: Backup, file: SavedFile) -> Jwt:
@@ -172,7 +172,7 @@ def read_jwt(backup: Backup, file: SavedFile) -> Jwt:
 
 
 @asynccontextmanager
-async def _system_client(session: ChangeSession) -> AsyncIterator[JetStream]:
+async def _system_client(session: ChangeSession) -> AsyncIterator[JetStreamClient]:
     """Connect to the cluster as a user of the system account."""
     endpoints = endpoints_of(session.cluster, session.access)
     user = await system_user(session.access, session.cluster)
@@ -205,7 +205,7 @@ async def wait_for_meta_group(session: ChangeSession) -> bool:
     )
 
 
-async def read_situation(backup: Backup, jwts: Mapping[str, Jwt], session: ChangeSession) -> Situation:
+async def read_situation(backup: Backup, jwts: Mapping[str, Jwt], session: ChangeSession) -> RestoreSituation:
     """Read the evidence for a plan: the existing streams, earlier restores in the journal, and account imports.
 
     ``jwts`` are the saved JWTs of the selected accounts, by public key.
@@ -223,21 +223,21 @@ async def read_situation(backup: Backup, jwts: Mapping[str, Jwt], session: Chang
 
     async with _system_client(session) as system:
         streams = await read_all_streams(system, [node.peer_name for node in cluster.nodes if node.is_up])
-    history = History.read(session.journal.entries(), backup_id(backup.manifest))
+    history = RestoreHistory.read(session.journal.entries(), backup_id(backup.manifest))
     live_streams = {stream.key: stream for stream in streams}
     # whether each existing stream lacks saved messages; `None` if that is unknown
     lacks_data = {}
     for saved in backup.manifest.streams:
         if saved.key in live_streams:
             lacks_data[saved.key] = lacks_messages(backup, saved, live_streams[saved.key])
-    situation = Situation(
+    situation = RestoreSituation(
         manifest=backup.manifest,
         jwts=jwts,
         cluster=cluster,
         streams=live_streams,
         history=history,
         deleted=frozenset(deleted_accounts(cluster)),
-        obstacle=login_refusal,
+        refusal=login_refusal,
         lacks_data=lacks_data,
     )
     # the imports of accounts show which streams of other accounts their mirrors and sources follow
@@ -246,9 +246,9 @@ async def read_situation(backup: Backup, jwts: Mapping[str, Jwt], session: Chang
         return replace(situation, index=origin_index)
 
 
-async def carry_out(
-    backup: Backup, plan: RestorePlan, history: History, recorder: Recorder, session: ChangeSession
-) -> Result:
+async def execute_restore(
+    backup: Backup, plan: RestorePlan, history: RestoreHistory, recorder: Recorder, session: ChangeSession
+) -> RestoreResult:
     """Connect to the cluster, execute a confirmed restore plan, and return its result. The caller holds the locks.
 
     ``history`` has the progress of earlier restores, and ``recorder`` writes that of this one to the journal.
@@ -257,14 +257,14 @@ async def carry_out(
     # the logins need the accounts whose JWTs the restore has yet to push
     future_cluster = with_pushed(session.cluster, plan.accounts)
     async with _system_client(session) as system, session.keys.clients(future_cluster, LOGIN_LASTS) as clients:
-        execution = Restore(
+        execution = RestoreExecution(
             backup=backup,
             plan=plan,
             cluster=future_cluster,
             clients=clients,
             system=system,
             recorder=recorder,
-            progress=Progress(len(sizes), sum(sizes), tell=session.dialogue.warn),
+            progress=StreamWorkProgress(len(sizes), sum(sizes), notify=session.dialogue.warn),
             history=history,
         )
         return await execution.execute()
@@ -292,7 +292,7 @@ async def _compare_keys(backup: Backup, plan: RestorePlan, session: ChangeSessio
             with suppress(*FAILURES):
                 async with clients.client(Access(account, READ_SUBJECTS)) as client:
                     for saved in account_buckets:
-                        keys = await Comparison(backup, saved).compare(client)
+                        keys = await BucketComparison(backup, saved).compare(client)
                         lacks_keys[saved.key] = any(key.state in MISSING for key in keys)
     return lacks_keys
 
@@ -318,7 +318,9 @@ def _is_small_bucket(saved: SavedStream) -> bool:
 class _RestoreWorkflow:
     """One restore from the plan to the exit status. The operator's answers change its selection and its plan."""
 
-    def __init__(self, backup: Backup, situation: Situation, selection: Selection, session: ChangeSession) -> None:
+    def __init__(
+        self, backup: Backup, situation: RestoreSituation, selection: RestoreSelection, session: ChangeSession
+    ) -> None:
         """Make a first plan for the ``selection`` of accounts and streams, from the evidence in ``situation``."""
         self._backup = backup
         self._situation = situation
@@ -328,7 +330,7 @@ class _RestoreWorkflow:
         self._recorder = Recorder(session.journal, backup_id(backup.manifest))
         """writes the progress of this restore to the journal"""
         self._plan = whole_plan(situation, selection)
-        self._result: Result | None = None
+        self._result: RestoreResult | None = None
         """``None`` until the plan was executed"""
 
     async def run(self) -> int:
@@ -452,20 +454,23 @@ class _RestoreWorkflow:
             async with session.change(nodes=()):
                 await self._refresh_plan()
                 history = self._situation.history
-                self._result = await carry_out(self._backup, self._plan, history, self._recorder, session)
+                self._result = await execute_restore(self._backup, self._plan, history, self._recorder, session)
             if self._result.restored:
                 self._result.notes.extend(client_lines)
             self._dialogue.show(result_lines(self._backup, self._plan, self._result, session.options.typed))
         except asyncio.CancelledError:
-            self._dialogue.tell(
+            self._dialogue.notify(
                 "A stream can be closed or missing now. Run the same command again to finish the restore."
             )
             raise
-        except (Declined, Outdated) as error:
-            self._dialogue.tell(f"{error}.")
+        except (Declined, ClusterChanged) as error:
+            self._dialogue.notify(f"{error}.")
 
     async def _refresh_plan(self) -> None:
-        """Read the cluster and plan again. Raises ``Outdated`` if the new plan does more than the confirmed one."""
+        """Read the cluster and plan again.
+
+        Raises ``ClusterChanged`` if the new plan does more than the confirmed one.
+        """
         earlier = self._situation
         current = await read_situation(self._backup, earlier.jwts, self._session)
         self._situation = replace(current, lacks_data=earlier.lacks_data, gaps=earlier.gaps)
@@ -486,10 +491,10 @@ class _RestoreWorkflow:
             stale_mirrors = [step for step in unconfirmed if step.saved.key in plan.mirrors]
             options += [f"--yes-destructive={step.confirm_with}" for step in stale_mirrors]
         if options:
-            self._dialogue.tell(offer(self._session, options))
+            self._dialogue.notify(offer(self._session, options))
 
 
-def _with_confirmed(selection: Selection, words: Iterable[str]) -> Selection:
+def _with_confirmed(selection: RestoreSelection, words: Iterable[str]) -> RestoreSelection:
     """Return the selection as if the operator had also passed these words to ``--yes-destructive``."""
     return replace(selection, confirmed=selection.confirmed.union(words))
 
@@ -502,7 +507,7 @@ def _has_surprises(plan: RestorePlan) -> bool:
 
 
 def _require_within_confirmed(confirmed: RestorePlan, fresh: RestorePlan, dialogue: Dialogue) -> None:
-    """Raise ``Outdated`` if a ``fresh`` plan changes an account or a stream that the ``confirmed`` one did not.
+    """Raise ``ClusterChanged`` if a ``fresh`` plan changes an account or a stream that the ``confirmed`` one did not.
 
     The cluster can change while the operator reads a plan, and a restore must do no more than was confirmed. It may
     do less: a stream that is no longer restored only gets a warning.
@@ -514,17 +519,17 @@ def _require_within_confirmed(confirmed: RestorePlan, fresh: RestorePlan, dialog
         label = fresh.label(step.saved.key)
         is_confirmed_rebuild = step.saved.key in confirmed.mirrors and step.saved.key in fresh.mirrors
         if _exceeds_confirmed(step.action, confirmed_action, is_confirmed_rebuild=is_confirmed_rebuild):
-            raise Outdated(f"stream {label} was changed")
+            raise ClusterChanged(f"stream {label} was changed")
         if confirmed_action.changes and not step.action.changes:
             dialogue.warn(f"Stream {label} was changed since the plan, and stays as it is")
 
 
 def _require_confirmed_accounts(confirmed: RestorePlan, fresh: RestorePlan) -> None:
-    """Raise ``Outdated`` if a ``fresh`` plan pushes the JWT of an account that the ``confirmed`` one left alone."""
+    """Raise ``ClusterChanged`` if a ``fresh`` plan pushes an account JWT that the ``confirmed`` one did not."""
     confirmed_accounts = {step.key for step in confirmed.accounts if step.action.changes}
     for account in fresh.accounts:
         if account.action.changes and account.key not in confirmed_accounts:
-            raise Outdated(f"account {fresh.names.get(account.key, account.key)} has another JWT")
+            raise ClusterChanged(f"account {fresh.names.get(account.key, account.key)} has another JWT")
 
 
 def _exceeds_confirmed(action: RestoreAction, confirmed: RestoreAction, *, is_confirmed_rebuild: bool) -> bool:
@@ -574,7 +579,7 @@ async def restore_node(backup: Backup, secret: Callable[[], str], shell: NodeShe
     old_file_suffix = f".before-restore-{time.strftime('%Y%m%dT%H%M%SZ', time.gmtime())}"
     dialogue.show(_file_lines(steps, shell, old_file_suffix))
 
-    replaces_files = any(step.state is State.DIFFERENT for step in steps)
+    replaces_files = any(step.state is TargetFileState.DIFFERENT for step in steps)
     is_allowed = not replaces_files or _confirms_replacement(node.name, shell, session)
     is_applied = False
     is_needed = any(step.changes for step in steps)
@@ -587,7 +592,7 @@ async def restore_node(backup: Backup, secret: Callable[[], str], shell: NodeShe
     if options.dry_run:
         dialogue.show(["This is a dry run. Nothing was changed."])
     elif is_restored:
-        dialogue.tell("\n".join(_next_step_lines(steps, shell, backup.folder)))
+        dialogue.notify("\n".join(_next_step_lines(steps, shell, backup.folder)))
     files = [{"path": shell.path(step.path), "origin": step.origin, "existing": step.state.value} for step in steps]
     if dialogue.is_json:
         report = {"backup": str(backup.folder), "node": node.name, "applied": is_applied, "files": files}
@@ -620,7 +625,7 @@ def _require_identity(backup: Backup, node_name: str, typed: Sequence[str]) -> S
     suitable = _find_backup_with_node(backup, node_name)
     problem = f"{backup.folder} lacks the identity of {node_name} (symphony.config, nats.config)"
     if suitable is not None and suitable is not backup:
-        raise InputError(f"{problem}. Run:\n  {retyped(typed, backup, suitable.folder)}")
+        raise InputError(f"{problem}. Run:\n  {rewrite_command(typed, backup, suitable.folder)}")
     if backup.manifest.identity is None:
         raise InputError(f"{problem}. Use another copy")
     return backup.manifest.identity.file
@@ -636,7 +641,7 @@ def _find_backup_with_node(backup: Backup, node_name: str) -> Backup | None:
 
 
 async def _ask_and_write_files(
-    backup: Backup, steps: Sequence[FileStep], suffix: str, shell: NodeShell, session: ChangeSession
+    backup: Backup, steps: Sequence[FileDecision], suffix: str, shell: NodeShell, session: ChangeSession
 ) -> bool:
     """If the operator agrees, write the files of a node and record that in the journal. Return whether it was done.
 
@@ -655,13 +660,13 @@ async def _ask_and_write_files(
     return True
 
 
-def _file_lines(steps: Iterable[FileStep], shell: NodeShell, old_file_suffix: str) -> Iterator[str]:
+def _file_lines(steps: Iterable[FileDecision], shell: NodeShell, old_file_suffix: str) -> Iterator[str]:
     """Yield the plan of ``restore-node``: a heading, and the action for each file."""
     templates = {
-        State.ABSENT: "Write {}",
-        State.SAME: "Keep {}: it is identical",
-        State.NEWER: "Keep {}: it is newer",
-        State.DIFFERENT: f"Replace {{}}, and keep a copy as *{old_file_suffix}",
+        TargetFileState.ABSENT: "Write {}",
+        TargetFileState.SAME: "Keep {}: it is identical",
+        TargetFileState.NEWER: "Keep {}: it is newer",
+        TargetFileState.DIFFERENT: f"Replace {{}}, and keep a copy as *{old_file_suffix}",
     }
     on_host = f" on {shell.host}" if shell.host else ""
     yield f"Configuration of {shell.name} in {shell.directory}{on_host}"
@@ -669,7 +674,7 @@ def _file_lines(steps: Iterable[FileStep], shell: NodeShell, old_file_suffix: st
         yield f"  {templates[step.state].format(step.path)}"
 
 
-def _next_step_lines(steps: Iterable[FileStep], shell: NodeShell, folder: Path) -> Iterator[str]:
+def _next_step_lines(steps: Iterable[FileDecision], shell: NodeShell, folder: Path) -> Iterator[str]:
     """Yield the instructions for the operator after ``restore-node`` has restored the backup in ``folder``."""
     yield f"The configuration of {one_line(shell.name)} is restored."
     yield "The files belong to the owner of the directory. That must be the user of the service."

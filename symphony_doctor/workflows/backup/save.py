@@ -18,9 +18,15 @@ from msgspec.structs import replace
 from symphony_doctor import __version__
 from symphony_doctor.backup import folder as folders
 from symphony_doctor.backup.identity import Encryption, encrypt_identity
-from symphony_doctor.backup.node_files import NodeFiles, read_node_files, save_node, server_limits
+from symphony_doctor.backup.node_files import NodeConfigFiles, read_node_files, save_node, server_limits
 from symphony_doctor.backup.obstacles import add_restore_warnings
-from symphony_doctor.backup.retention.policy import Removal, Retention, plan_removal, remove_backups, settle_removal
+from symphony_doctor.backup.retention.policy import (
+    BackupRemoval,
+    BackupRetention,
+    plan_removal,
+    remove_backups,
+    settle_removal,
+)
 from symphony_doctor.backup.retention.text import removal_document, removal_plan_lines, removal_result_lines
 from symphony_doctor.backup.save.definitions import accounts_of_mirrors, definitions_of
 from symphony_doctor.backup.save.plan import SavePlan, plan_save, sees_all_streams, unchanged_accounts
@@ -35,7 +41,7 @@ from symphony_doctor.changes.session import ChangeSession, Declined
 from symphony_doctor.changes.system_access import lacks_system_account
 from symphony_doctor.changes.temporary_keys import TemporaryKeys
 from symphony_doctor.errors import DoctorError, NoEvidenceError, NotDoneError, UsageError
-from symphony_doctor.formats.backup_manifest import MANIFEST, Manifest, SavedFile, SavedIdentity
+from symphony_doctor.formats.backup_manifest import MANIFEST, BackupManifest, SavedFile, SavedIdentity
 from symphony_doctor.jetstream.errors import FAILURES
 from symphony_doctor.jetstream.server_reports import StreamRecord, read_all_streams
 from symphony_doctor.model.action import RepairRefused
@@ -44,9 +50,9 @@ from symphony_doctor.model.command import doctor_command, doctor_line
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.keys import operators_of, system_account
 from symphony_doctor.model.offers import node_options
-from symphony_doctor.model.sizes import size_words
+from symphony_doctor.model.sizes import format_size
 from symphony_doctor.model.words import first_few, join_names, plural
-from symphony_doctor.reports.stream_progress import Progress
+from symphony_doctor.reports.stream_progress import StreamWorkProgress
 from symphony_doctor.safety.data_identity import DataIdentity
 from symphony_doctor.safety.room import Room
 from symphony_doctor.secrets.redaction import Secrets
@@ -74,7 +80,7 @@ class SaveRequest(Struct, frozen=True):
 
     directory: Path
     encryption: Encryption | None = None
-    keep: Retention | None = None
+    keep: BackupRetention | None = None
     exclude: tuple[str, ...] = ()
 
 
@@ -84,12 +90,12 @@ class _Prepared(Struct, frozen=True):
     cluster: Cluster
     access: RepairAccess
     plan: SavePlan
-    nodes: Sequence[NodeFiles]
+    nodes: Sequence[NodeConfigFiles]
     interrupted: Path | None
     """the folder of an unfinished backup, which this one continues"""
     earlier: folders.EarlierCopies
     """the copies of streams in earlier backups, which can be reused"""
-    removal: Removal
+    removal: BackupRemoval
 
 
 async def save(request: SaveRequest, session: ChangeSession) -> dict[str, Any]:
@@ -125,9 +131,9 @@ async def save(request: SaveRequest, session: ChangeSession) -> dict[str, Any]:
             async with _confirmed_change(request, prepared, session):
                 if original_options.lasting_keys:
                     undo_command = doctor_line("fix undo", lasting_keys.record(session))
-                    session.dialogue.tell(f"To remove the keys: {undo_command}")
+                    session.dialogue.notify(f"To remove the keys: {undo_command}")
                 backup = await _write_and_journal(request, prepared, session, started_at)
-            removal = settle_removal(prepared.removal, request.keep, backup) if request.keep else Removal()
+            removal = settle_removal(prepared.removal, request.keep, backup) if request.keep else BackupRemoval()
             remove_backups(directory, removal.folders)
     except Declined:
         raise click.Abort from None
@@ -137,8 +143,8 @@ async def save(request: SaveRequest, session: ChangeSession) -> dict[str, Any]:
         raise NoEvidenceError(f"cannot back up the cluster: {error}") from None
     missing_accounts = [omission.account for omission in prepared.plan.missing]
     if not session.options.temporary_keys and accounts_needing_keys(session, missing_accounts):
-        session.dialogue.tell(offer(session, ["--temporary-keys"], purpose="include these accounts"))
-    session.dialogue.tell("\n".join(saved_lines(backup, removal_result_lines(removal))))
+        session.dialogue.notify(offer(session, ["--temporary-keys"], purpose="include these accounts"))
+    session.dialogue.notify("\n".join(saved_lines(backup, removal_result_lines(removal))))
     return summary(backup) | removal_document(removal)
 
 
@@ -251,7 +257,7 @@ async def _prepare(request: SaveRequest, session: ChangeSession) -> _Prepared:
         nodes=node_files,
         interrupted=interrupted_folder,
         earlier=earlier_copies,
-        removal=Removal() if nodes_with_foreign_files else _plan_retention(request, cluster, plan, node_files),
+        removal=BackupRemoval() if nodes_with_foreign_files else _plan_retention(request, cluster, plan, node_files),
     )
 
 
@@ -301,15 +307,17 @@ async def _read_streams(session: ChangeSession) -> Sequence[StreamRecord]:
     return ()
 
 
-def _plan_retention(request: SaveRequest, cluster: Cluster, plan: SavePlan, nodes: Sequence[NodeFiles]) -> Removal:
+def _plan_retention(
+    request: SaveRequest, cluster: Cluster, plan: SavePlan, nodes: Sequence[NodeConfigFiles]
+) -> BackupRemoval:
     """Plan the removal of old backups, with a stand-in for the manifest that the new one will have."""
     if not request.keep:
-        return Removal()
+        return BackupRemoval()
     now = datetime.now(UTC)
     # the identity is the encrypted archive of the nodes' configuration; only its presence matters here
     has_identity = request.encryption is not None and any(files.by_path for files in nodes)
     placeholder_identity = SavedIdentity(SavedFile(path="", size=0, sha256=""))
-    manifest = Manifest(
+    manifest = BackupManifest(
         started_at=now,
         finished_at=now,
         cluster=cluster.name,
@@ -320,7 +328,7 @@ def _plan_retention(request: SaveRequest, cluster: Cluster, plan: SavePlan, node
     return plan_removal(request.directory, request.keep, manifest, plan.expected_streams)
 
 
-def _identity_warnings(nodes: Sequence[NodeFiles], encryption: Encryption | None) -> Iterator[str]:
+def _identity_warnings(nodes: Sequence[NodeConfigFiles], encryption: Encryption | None) -> Iterator[str]:
     """Yield a warning for each reason why the backup will lack original configuration files of the nodes.
 
     These files are the "identity". They contain seeds, so they are saved only with ``encryption``.
@@ -354,8 +362,8 @@ def _show_plan(request: SaveRequest, prepared: _Prepared, session: ChangeSession
     session.dialogue.show(lines)
     if plan.space > free_bytes:
         raise NoSpaceError(
-            f"{request.directory} has {size_words(free_bytes)} available; "
-            f"the backup needs about {size_words(plan.space)}. Free some space, or use another directory"
+            f"{request.directory} has {format_size(free_bytes)} available; "
+            f"the backup needs about {format_size(plan.space)}. Free some space, or use another directory"
         )
     return free_bytes
 
@@ -386,7 +394,7 @@ async def _write_and_journal(
     try:
         backup = await _write_backup(request, prepared, session.keys, started_at, session.dialogue.secrets)
     except asyncio.CancelledError:
-        session.dialogue.tell("Run the same command again to continue the backup.")
+        session.dialogue.notify("Run the same command again to continue the backup.")
         raise
     except (DoctorError, OSError, RepairRefused) as error:
         with suppress(DoctorError):
@@ -408,7 +416,7 @@ async def _write_backup(
     cluster = prepared.cluster
     plan = prepared.plan
     folder = folders.OpenFolder(request.directory, prepared.interrupted, started_at)
-    progress = Progress(len(plan.streams), sum(stream.size for stream in plan.streams))
+    progress = StreamWorkProgress(len(plan.streams), sum(stream.size for stream in plan.streams))
     async with keys.clients(cluster, _LOGIN_SECONDS) as clients, _showing_progress(progress):
         account_saver = AccountSaver(clients, prepared.access)
         await account_saver.read()
@@ -419,7 +427,7 @@ async def _write_backup(
             await account_saver.read()
     identity = _write_identity(folder.path, prepared.nodes, request.encryption)
     missing_streams = [stream_saver.missing[key] for key in sorted(stream_saver.missing)]
-    manifest = Manifest(
+    manifest = BackupManifest(
         doctor_version=__version__,
         started_at=started_at,
         finished_at=datetime.now(UTC),
@@ -440,7 +448,9 @@ async def _write_backup(
     return folder.finish(with_restore_warnings)
 
 
-def _write_identity(folder: Path, nodes: Sequence[NodeFiles], encryption: Encryption | None) -> SavedIdentity | None:
+def _write_identity(
+    folder: Path, nodes: Sequence[NodeConfigFiles], encryption: Encryption | None
+) -> SavedIdentity | None:
     """Write the nodes' original files, encrypted, and return the entry; ``None`` without files or ``encryption``."""
     content_by_archive_name = {}
     for files in nodes:
@@ -467,7 +477,7 @@ def _skipped_stream_warnings(saver: StreamSaver) -> Iterator[str]:
 
 
 @asynccontextmanager
-async def _showing_progress(progress: Progress) -> AsyncIterator[None]:
+async def _showing_progress(progress: StreamWorkProgress) -> AsyncIterator[None]:
     """Show the progress on standard error: in one line on a terminal, else in a new line now and then."""
     is_terminal = is_screen(sys.stderr)
     erase_line = "\r\x1b[K" if is_terminal else ""

@@ -19,27 +19,27 @@ from symphony_doctor.backup.obstacles import account_limits
 from symphony_doctor.backup.restore.capacity import consumer_replicas, saved_replicas
 from symphony_doctor.backup.restore.origins import Key
 from symphony_doctor.backup.restore.plan import account_names, needs_new_server
-from symphony_doctor.backup.restore.stream import Loaded, Loader
+from symphony_doctor.backup.restore.stream import LoadedStream, Loader
 from symphony_doctor.backup.save.text import reasons_document
 from symphony_doctor.backup.saved_gaps import Gaps
 from symphony_doctor.errors import InputError
-from symphony_doctor.formats.backup_manifest import JETSTREAM_LIMITS, Manifest, SavedStream
+from symphony_doctor.formats.backup_manifest import JETSTREAM_LIMITS, BackupManifest, SavedStream
 from symphony_doctor.formats.printable import one_line
-from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.jetstream.client import JetStreamClient
 from symphony_doctor.jetstream.concurrency import for_each
-from symphony_doctor.jetstream.connection import RESPONSE
+from symphony_doctor.jetstream.connection import RESPONSE_TIMEOUT_SECONDS
 from symphony_doctor.jetstream.errors import FAILURES
 from symphony_doctor.jetstream.ledger import ACCOUNT_INFO, Ledger, Servers
-from symphony_doctor.jetstream.login import Endpoint, connect
+from symphony_doctor.jetstream.login import LoginEndpoint, connect
 from symphony_doctor.lab import processes
 from symphony_doctor.lab.errors import LabError
 from symphony_doctor.lab.ports import HOST, Reservation
 from symphony_doctor.lab.server import find_server
 from symphony_doctor.model.action import RepairRefused
-from symphony_doctor.model.sizes import size_words
+from symphony_doctor.model.sizes import format_size
 from symphony_doctor.model.words import plural
 from symphony_doctor.polling import poll
-from symphony_doctor.safety.ledger import Kind, Record
+from symphony_doctor.safety.ledger import DifferenceKind, LedgerRecord
 from symphony_doctor.sources.backups import Backup
 from symphony_doctor.sources.nats.credentials import Credentials
 
@@ -58,7 +58,7 @@ _COPIED_ACCOUNT_LIMITS: Final = (
 """The limits that have the same name in an account JWT and in a server's configuration."""
 
 
-class Trial(Struct, frozen=True):
+class RestoreTestResult(Struct, frozen=True):
     """The result of a restore test. ``failed`` has the reason for each stream that differs from the manifest."""
 
     server_version: str
@@ -96,7 +96,9 @@ class Trial(Struct, frozen=True):
         return {**asdict(self), "failed": reasons_document(self.failed), "gaps": reasons_document(self.gaps)}
 
 
-async def restore_test(backup: Backup, known_gaps: Gaps, advance: Callable[[int], None] = lambda _: None) -> Trial:
+async def restore_test(
+    backup: Backup, known_gaps: Gaps, advance: Callable[[int], None] = lambda _: None
+) -> RestoreTestResult:
     """Test a backup: restore each stream into temporary servers, compare it with the manifest, and delete it again.
 
     The servers run on this machine, with the limits of the saved cluster and accounts. ``known_gaps`` describe the
@@ -105,7 +107,7 @@ async def restore_test(backup: Backup, known_gaps: Gaps, advance: Callable[[int]
     """
     manifest = backup.manifest
     failed = dict[Key, str]()
-    passed = list[Loaded]()
+    passed = list[LoadedStream]()
     # each stream gets a separate account, so that equal names do not collide, and none copies from another
     stream_by_account = {
         f"A{index}": saved for index, saved in enumerate(manifest.streams) if saved.archive is not None
@@ -145,7 +147,7 @@ async def restore_test(backup: Backup, known_gaps: Gaps, advance: Callable[[int]
             await for_each(test_account, small, at_once=8)
             await for_each(test_account, large, at_once=1)
 
-    return Trial(
+    return RestoreTestResult(
         server_version=version,
         streams=len(passed),
         messages=sum(loaded.messages for loaded in passed),
@@ -162,7 +164,7 @@ def _required_replicas(saved: SavedStream) -> int:
     return max(1, consumer_replicas(saved))
 
 
-def _stream_notes(manifest: Manifest, streams: Iterable[Loaded]) -> Iterator[str]:
+def _stream_notes(manifest: BackupManifest, streams: Iterable[LoadedStream]) -> Iterator[str]:
     """Yield the notes on loaded streams, each prefixed with ``ACCOUNT/STREAM``."""
     names_by_account = account_names(manifest)
     for loaded in streams:
@@ -171,7 +173,7 @@ def _stream_notes(manifest: Manifest, streams: Iterable[Loaded]) -> Iterator[str
 
 
 def _untested_aspects(
-    manifest: Manifest, tested_version: str, account_configs: Iterable[dict[str, object]]
+    manifest: BackupManifest, tested_version: str, account_configs: Iterable[dict[str, object]]
 ) -> Iterator[str]:
     """Yield the aspects of a real restore that the test does not cover.
 
@@ -220,12 +222,12 @@ def _require_space(folder: Path, streams: Sequence[SavedStream]) -> None:
     free_bytes = shutil.disk_usage(folder).free
     if free_bytes < needed_bytes:
         raise InputError(
-            f"the restore test needs {size_words(int(needed_bytes))} in {folder.parent}, "
-            f"which has {size_words(free_bytes)}. Set TMPDIR to another directory"
+            f"the restore test needs {format_size(int(needed_bytes))} in {folder.parent}, "
+            f"which has {format_size(free_bytes)}. Set TMPDIR to another directory"
         )
 
 
-async def _test_stream(loader: Loader, saved: SavedStream, account: str, servers: Servers) -> Loaded:
+async def _test_stream(loader: Loader, saved: SavedStream, account: str, servers: Servers) -> LoadedStream:
     """Restore one stream, compare its replicas with the backup, apply its final configuration, and delete it.
 
     ``account`` is its account on the temporary ``servers``. Raises one of ``FAILURES``.
@@ -236,10 +238,10 @@ async def _test_stream(loader: Loader, saved: SavedStream, account: str, servers
     try:
         loaded = await loader.load(saved, _required_replicas(saved), delete_stream)
         ledger = Ledger(loader.client, servers)
-        differences = await ledger.compare(Record(account, (loaded.expected,)), {})
+        differences = await ledger.compare(LedgerRecord(account, (loaded.expected,)), {})
         for difference in differences:
             # FULL only means that a limit is reached, not that data differs
-            if difference.kind is not Kind.FULL:
+            if difference.kind is not DifferenceKind.FULL:
                 raise InputError(difference.text)
         await loader.client.update_stream(loaded.config)
     finally:
@@ -250,7 +252,7 @@ async def _test_stream(loader: Loader, saved: SavedStream, account: str, servers
 @asynccontextmanager
 async def _temporary_servers(
     root: Path, count: int, limits: dict[str, int], accounts: dict[str, dict[str, object]]
-) -> AsyncIterator[Callable[..., AbstractAsyncContextManager[JetStream]]]:
+) -> AsyncIterator[Callable[..., AbstractAsyncContextManager[JetStreamClient]]]:
     """Run servers that only this process can log in to, and kill them on exit. Raises ``InputError``.
 
     The servers get the ``limits`` of the saved cluster, and the settings in ``accounts``, by account name. Yields a
@@ -273,7 +275,9 @@ async def _temporary_servers(
             command = (str(binary), "-c", str(path))
             servers.append(processes.start(command, directory=root, output=root / "output", detached=False))
 
-        log_in = partial(connect, [Endpoint(f"{HOST}:{ports[0]}")], Credentials(), RESPONSE, password=password)
+        log_in = partial(
+            connect, [LoginEndpoint(f"{HOST}:{ports[0]}")], Credentials(), RESPONSE_TIMEOUT_SECONDS, password=password
+        )
         # wait until the first server accepts a login
         async for attempt in poll(every=0.05):
             if attempt.waited > _START_SECONDS or not all(server.alive for server in servers):

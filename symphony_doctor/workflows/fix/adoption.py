@@ -12,10 +12,10 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from symphony_doctor.backup.kept.export import Export, Place, export_streams
+from symphony_doctor.backup.kept.export import Export, StreamLocation, export_streams
 from symphony_doctor.backup.restore.capacity import fit_streams
 from symphony_doctor.changes.access import missing_credentials
-from symphony_doctor.changes.session import Change, ChangeSession
+from symphony_doctor.changes.session import ChangeSession, ConfirmedChange
 from symphony_doctor.changes.system_access import KeyPlan, adding_key, lacks_system_account, plan_key
 from symphony_doctor.errors import DoctorError, NotDoneError
 from symphony_doctor.formats.nats.jwt import untimely
@@ -34,7 +34,7 @@ from symphony_doctor.safety.node_store import StreamKey, are_stored_streams_know
 from symphony_doctor.safety.prediction import Prediction
 from symphony_doctor.safety.room import NodeRoom, Room
 from symphony_doctor.sources.nats.credentials import Credentials
-from symphony_doctor.workflows.backup.kept_streams import restore_kept, snapshot_folder
+from symphony_doctor.workflows.backup.kept_streams import restore_from_points, snapshot_folder
 
 _START_SECONDS: Final = 300.0
 _ORPHAN_CLEANUP_SECONDS: Final = 60.0
@@ -44,7 +44,7 @@ _Unassigned = Mapping[str, Collection[StreamKey]]
 """The streams that the meta group does not know, by the name of their node."""
 
 
-async def restore_for_fix(change: Change, action_io: ActionIO, names: Sequence[str]) -> str:
+async def restore_for_fix(change: ConfirmedChange, action_io: ActionIO, names: Sequence[str]) -> str:
     """Start the named nodes, if any, and restore the streams in all restore points. Return a sentence on the result.
 
     A server deletes the streams that its meta group does not know soon after its start, so these get a restore point
@@ -60,7 +60,7 @@ async def restore_for_fix(change: Change, action_io: ActionIO, names: Sequence[s
     try:
         if names:
             await _keep_and_start(change, action_io, names, unassigned, key)
-        return await restore_kept(change)
+        return await restore_from_points(change)
     except (DoctorError, RepairRefused) as error:
         raise RepairFailed(str(error)) from None
 
@@ -100,7 +100,7 @@ def _require_logins(session: ChangeSession, accounts: Collection[str]) -> None:
             raise RepairRefused(missing_credentials(account, cluster))
 
 
-async def _dry_run(change: Change, unassigned: _Unassigned) -> None:
+async def _dry_run(change: ConfirmedChange, unassigned: _Unassigned) -> None:
     """Raise ``RepairRefused`` unless the unassigned streams, as they are now, could be copied and restored.
 
     A node that was stopped for these streams cannot start again without a restore, so this test precedes the first
@@ -126,7 +126,7 @@ def _is_about_to_delete_streams(cluster: Cluster, node: Node) -> bool:
 
 
 async def _keep_and_start(
-    change: Change, action_io: ActionIO, names: Sequence[str], unassigned: _Unassigned, key: KeyPlan | None
+    change: ConfirmedChange, action_io: ActionIO, names: Sequence[str], unassigned: _Unassigned, key: KeyPlan | None
 ) -> None:
     """Stop the nodes with unassigned streams, give each a restore point, and then start all named nodes.
 
@@ -193,7 +193,7 @@ async def _remove_uneven_streams_from_stores(session: ChangeSession, unassigned:
             await restore_points.discard(place.shell, place.path, uneven)
 
 
-def _places_in_stores(session: ChangeSession, unassigned: _Unassigned) -> list[Place]:
+def _places_in_stores(session: ChangeSession, unassigned: _Unassigned) -> list[StreamLocation]:
     """Return each store with unassigned streams, and their keys. Raises ``NotDoneError`` for an unread store."""
     shells = session.shells
     places = []
@@ -203,7 +203,7 @@ def _places_in_stores(session: ChangeSession, unassigned: _Unassigned) -> list[P
         if not isinstance(node.store, Seen):
             raise NotDoneError(f"cannot read the store of {node.name}")
         keys = frozenset((stream.account, stream.name) for stream in unassigned[node.name])
-        places.append(Place(shells[node.name], node.store.value.path, keys, is_in_use=not node.is_down))
+        places.append(StreamLocation(shells[node.name], node.store.value.path, keys, is_in_use=not node.is_down))
     return places
 
 

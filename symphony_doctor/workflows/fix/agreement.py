@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from symphony_doctor.changes.dialogue import Dialogue
 from symphony_doctor.model.command import confirmation
 from symphony_doctor.model.finding import Risk
-from symphony_doctor.model.plan import Outcome, PlannedRestart, PlannedStep, Verdict
+from symphony_doctor.model.plan import PlannedRestart, PlannedStep, StepOutcome, StepVerdict
 from symphony_doctor.model.words import join_names
 from symphony_doctor.workflows.fix.planner import WholePlan
 
@@ -72,13 +72,13 @@ class Agreement:
         losses.update(_restart_loss_identifier(restart) for restart in whole_plan.restarts if restart.losses)
         return self._agreed_parts.issuperset(self._parts(whole_plan)) and losses <= self._answers_on_losses.keys()
 
-    def withdraw_refused(self, outcomes: Iterable[Outcome]) -> None:
+    def withdraw_refused(self, outcomes: Iterable[StepOutcome]) -> None:
         """Forget the confirmation of each refused step, because the cluster may have changed since its plan.
 
         The step that replaces it can have the same title, and overwrite a change that the user has not seen.
         """
         for outcome in outcomes:
-            if outcome.verdict is Verdict.REFUSED:
+            if outcome.verdict is StepVerdict.REFUSED:
                 self._agreed_parts.discard(_step_identifier(outcome.planned))
                 self._deferred_ids.discard(outcome.planned.finding)
                 self._answers_on_losses.pop(_loss_identifier(outcome.planned), None)

@@ -25,7 +25,7 @@ def ask_for_decisions(session: ChangeSession, report: Report, whole_plan: WholeP
         return False
     choices = _unanswered_choices(session, report, whole_plan, answers)
     for code, findings in by_key((reported.code, reported) for reported in choices).items():
-        dialogue.tell(f"{code} needs your decision:")
+        dialogue.notify(f"{code} needs your decision:")
         dialogue.show(f"  {line.strip()}" for line in dict.fromkeys(_explanation(findings)))
         is_wanted = dialogue.agrees(f"Add the repair of {code} to the plan?")
         answers.update({reported.id: is_wanted for reported in findings})

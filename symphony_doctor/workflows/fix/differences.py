@@ -13,12 +13,12 @@ from symphony_doctor.errors import DoctorError
 from symphony_doctor.model.action import RepairRefused
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.offers import node_options
-from symphony_doctor.model.plan import DeclinedStep, PlannedStep
+from symphony_doctor.model.plan import PlannedStep, RefusedStep
 from symphony_doctor.model.steps import DeriveConfiguration
 from symphony_doctor.operations.shell import NodeFailed, NodeShell
 from symphony_doctor.repairs.actions.procedure import steps_in
-from symphony_doctor.repairs.plan import decline_step
-from symphony_doctor.repairs.rehearsal import Rehearsal
+from symphony_doctor.repairs.plan import refuse_step
+from symphony_doctor.repairs.rehearsal import DryRun
 from symphony_doctor.workflows.fix.planner import WholePlan
 
 _MAX_LINES: Final = 40
@@ -31,10 +31,10 @@ async def with_differences(whole_plan: WholePlan, cluster: Cluster, shells: Mapp
     start of a node was to load the signing key of the system account, that key and all that waits for it are dropped
     too. ``shells`` read the files, by node name.
     """
-    dry_run = Rehearsal(cluster, shells)
+    dry_run = DryRun(cluster, shells)
     has_lost_key = False
     steps = []
-    refusals: list[DeclinedStep] = []
+    refusals: list[RefusedStep] = []
     for planned in whole_plan.plan.steps:
         is_cause_refused = any(refusal.finding == planned.cause for refusal in refusals)
         if is_cause_refused:
@@ -46,13 +46,13 @@ async def with_differences(whole_plan: WholePlan, cluster: Cluster, shells: Mapp
                 await dry_run.procedure(planned.step)
             steps.append(replace(planned, difference=difference))
         except (RepairRefused, DoctorError) as error:
-            refusals.append(decline_step(planned, str(error)))
+            refusals.append(refuse_step(planned, str(error)))
             if _loads_system_key(planned, whole_plan):
                 has_lost_key = True
     if has_lost_key:
         steps = [planned for planned in steps if planned.id not in whole_plan.waiting]
         whole_plan = replace(whole_plan, key=None, waiting=frozenset(), deferred=())
-    plan = replace(whole_plan.plan, steps=tuple(steps), declined=(*whole_plan.plan.declined, *refusals))
+    plan = replace(whole_plan.plan, steps=tuple(steps), refused_steps=(*whole_plan.plan.refused_steps, *refusals))
     return replace(whole_plan, plan=plan)
 
 

@@ -8,14 +8,14 @@ from msgspec import Struct
 
 from symphony_doctor.changes.runner.checklist import Checklist
 from symphony_doctor.changes.runner.node_steps import key_steps
-from symphony_doctor.changes.runner.step import ChangeStep, StepKey, StepResult
+from symphony_doctor.changes.runner.step import ChangeStep, ChecklistLine, StepKey
 from symphony_doctor.changes.session import ChangeSession
 from symphony_doctor.changes.system_access import FORESEEN_KEY
 from symphony_doctor.engine.gating import Gating
-from symphony_doctor.legacy.commands import typed
+from symphony_doctor.legacy.commands import to_typed_steps
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Command
-from symphony_doctor.model.plan import DeclinedStep, PlannedRestart, PlannedStep, Verdict
+from symphony_doctor.model.plan import PlannedRestart, PlannedStep, RefusedStep, StepVerdict
 from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.model.steps import AnyStep, OkToStop, Wait
 from symphony_doctor.model.words import plural
@@ -23,18 +23,18 @@ from symphony_doctor.reports._words import ascii_only
 from symphony_doctor.reports.plan import (
     Render,
     afterwards_block,
-    declined_text,
     foreseen_lines,
-    is_alike,
+    has_same_details,
     numbered_text,
+    refused_steps_text,
     restart_lines,
     restart_title,
     step_lines,
     step_title,
 )
-from symphony_doctor.safety.gate import Ground
+from symphony_doctor.safety.gate import RefusalKind
 from symphony_doctor.sources.request import Request
-from symphony_doctor.steps.render import Renderer
+from symphony_doctor.steps.render import RemedyRenderer
 from symphony_doctor.workflows.diagnose import surroundings_of
 from symphony_doctor.workflows.fix.planner import WholePlan
 from symphony_doctor.workflows.fix.restarts import foreseen_restart_key, restart_keys
@@ -63,7 +63,7 @@ class PlanDisplay:
         self._session = session
         self._checklist = checklist
         self._is_first = True
-        self._earlier_refusals: set[DeclinedStep] = set()
+        self._earlier_refusals: set[RefusedStep] = set()
         self._confirmed_items: list[_PlanItem] = []
 
     def show(self, whole_plan: WholePlan, *, is_covered: bool) -> None:
@@ -77,8 +77,8 @@ class PlanDisplay:
             text = self._numbered_list(items)
         elif self._is_first:
             text = "Nothing will be changed.\n"
-        refusals = [refusal for refusal in whole_plan.plan.declined if refusal not in self._earlier_refusals]
-        self._session.dialogue.tell(text + declined_text(refusals, self._session.dialogue.width))
+        refusals = [refusal for refusal in whole_plan.plan.refused_steps if refusal not in self._earlier_refusals]
+        self._session.dialogue.notify(text + refused_steps_text(refusals, self._session.dialogue.width))
         self._earlier_refusals.update(refusals)
         self._is_first = False
 
@@ -109,8 +109,8 @@ class PlanDisplay:
             if not self._checklist.has(*item.keys) or self._checklist.has_ended(*item.keys):
                 continue
             is_needed = item.node in awaiting_restart or not remaining_ids.isdisjoint(item.findings)
-            verdict = Verdict.LEFT_OUT if is_needed else Verdict.NOT_NEEDED
-            self._checklist.tick(StepResult(item.keys, ascii_only(item.title), verdict))
+            verdict = StepVerdict.LEFT_OUT if is_needed else StepVerdict.NOT_NEEDED
+            self._checklist.tick(ChecklistLine(item.keys, ascii_only(item.title), verdict))
 
     def _items(self, whole_plan: WholePlan) -> list[_PlanItem]:
         """Return the items of a plan in the order in which they run.
@@ -165,7 +165,7 @@ def _repair_items(
     """
     previous = None
     for planned in steps:
-        is_like_previous = previous is not None and is_alike(previous, planned)
+        is_like_previous = previous is not None and has_same_details(previous, planned)
         previous = planned
         yield _PlanItem(
             keys=keys_of(planned),
@@ -196,12 +196,12 @@ def _foreseen_item(reported: ReportedFinding) -> _PlanItem:
 def command_printer(cluster: Cluster, request: Request) -> Callable[[Iterable[AnyStep | Command | str]], list[Command]]:
     """Return a function that turns the steps which a repair leaves to the user into commands."""
     gating = Gating(cluster)
-    renderer = Renderer(cluster, surroundings_of(request, cluster))
+    renderer = RemedyRenderer(cluster, surroundings_of(request, cluster))
 
     def render(manual_steps: Iterable[AnyStep | Command | str]) -> list[Command]:
         """Return the commands, with the gate's checks before the stops and its refusals as comments at the end."""
         # the repair has just written the configuration, so refusals for the old one do not count
-        steps = gating.steps(_with_waits(typed(manual_steps)), {Ground.CONFIGURATION})
+        steps = gating.steps(_with_waits(to_typed_steps(manual_steps)), {RefusalKind.CONFIGURATION})
         commands = list(renderer.commands(steps))
         refusals = [step.refusal for step in steps if isinstance(step, OkToStop) and step.refusal]
         return commands + [Command((), comment=refusal) for refusal in refusals]

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 
 from symphony_doctor.model.action import PROCEDURE
 from symphony_doctor.model.finding import Remedy
-from symphony_doctor.model.plan import Verdict
+from symphony_doctor.model.plan import StepVerdict
 from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.repairs.plan import first_remedy, proposals
 from symphony_doctor.workflows.fix.progress import Round
@@ -69,7 +69,7 @@ def _actions_without_effect(reported: ReportedFinding, round_: Round) -> set[str
     Otherwise return none: a step that was refused, or that failed halfway, has not shown that its remedy is useless.
     """
     outcomes = [outcome for outcome in round_.outcomes if outcome.planned.finding == reported.id]
-    if {outcome.verdict for outcome in outcomes} != {Verdict.NOT_FIXED}:
+    if {outcome.verdict for outcome in outcomes} != {StepVerdict.NOT_FIXED}:
         return set()
     return {outcome.planned.step.action for outcome in outcomes}
 

@@ -16,14 +16,14 @@ from symphony_doctor.engine.providers import BUILT_IN_ACTIONS
 from symphony_doctor.errors import DoctorError
 from symphony_doctor.join.certificates import copies_from_members
 from symphony_doctor.join.directories import require_own_directories, require_usable_directories
-from symphony_doctor.model.action import RepairRefused, Step
+from symphony_doctor.model.action import ActionStep, RepairRefused
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.finding import Remedy
-from symphony_doctor.model.plan import DeclinedStep
+from symphony_doctor.model.plan import RefusedStep
 from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.operations.shell import NodeFailed
 from symphony_doctor.repairs.plan import proposals, repair_of
-from symphony_doctor.repairs.rehearsal import Rehearsal
+from symphony_doctor.repairs.rehearsal import DryRun
 from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.fix.restarts import restarts_for
 
@@ -31,7 +31,7 @@ _MAX_SECONDS: Final = 30.0
 """The time for all dry runs. A repair that got no dry run keeps its offer, and `fix` examines it."""
 
 
-async def find_obstacles(offered: Report, cluster: Cluster, request: Request) -> dict[str, str]:
+async def find_dry_run_refusals(offered: Report, cluster: Cluster, request: Request) -> dict[str, str]:
     """Return the reasons why offered repairs cannot finish, by finding ID."""
     search = _RefusalSearch(cluster, request)
     refusals = {}
@@ -52,8 +52,8 @@ class _RefusalSearch:
         self._actions = load_actions([BUILT_IN_ACTIONS]).actions
         self._editing_actions = {name for name, action in self._actions.items() if action.edits_configuration}
         self._access = repair_access_of(request, RepairOptions(restart=True), cluster)
-        self._dry_run = Rehearsal(cluster, self._access.shells)
-        self._reasons: dict[tuple[tuple[Step, ...], tuple[str, ...]], str] = {}
+        self._dry_run = DryRun(cluster, self._access.shells)
+        self._reasons: dict[tuple[tuple[ActionStep, ...], tuple[str, ...]], str] = {}
         """by the steps and the restarted nodes of a repair"""
 
     async def fix_refusal(self, reported: ReportedFinding) -> str:
@@ -63,7 +63,7 @@ class _RefusalSearch:
             return ""
         try:
             steps = repair_of(reported, self._cluster, self._actions, self._access, {})
-            if isinstance(steps, DeclinedStep):
+            if isinstance(steps, RefusedStep):
                 return ""  # the planner gives this reason itself
             # a repair without steps consists of restarts
             restarted = () if steps else tuple(restarts_for(reported))
@@ -104,7 +104,7 @@ class _RefusalSearch:
             log_traceback(error)
         return ""
 
-    async def _refusal_in_dry_run(self, steps: tuple[Step, ...], restarted: tuple[str, ...]) -> str:
+    async def _refusal_in_dry_run(self, steps: tuple[ActionStep, ...], restarted: tuple[str, ...]) -> str:
         """Try the ``steps`` and the starts of the ``restarted`` nodes without any change, and return the first refusal.
 
         Return an empty string if there is none, or if a node cannot be read.

@@ -19,7 +19,7 @@ from symphony_doctor.model.command import Command
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.finding import Blocker, Remedy, Severity, with_blocker
 from symphony_doctor.model.lookup import by_key
-from symphony_doctor.model.plan import DeclinedStep, Permit, PlannedRestart
+from symphony_doctor.model.plan import Permit, PlannedRestart, RefusedStep
 from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.model.words import statements
 from symphony_doctor.repairs.plan import is_choice
@@ -240,7 +240,7 @@ def _offers(
     action_by_id = {planned.finding: planned.step.action for planned in whole_plan.plan.steps}
     repaired = [reported for reported in sample if reported.id in repaired_ids]
     action_by_kind = {_kind(reported): action_by_id.get(reported.id) for reported in repaired}
-    refusals = {declined.finding: declined for declined in whole_plan.plan.declined}
+    refusals = {refused_steps.finding: refused_steps for refused_steps in whole_plan.plan.refused_steps}
     sampled_ids = {reported.id for reported in sample}
 
     offered = {}
@@ -272,16 +272,16 @@ def _with_command(reported: ReportedFinding, action: str | None, command: tuple[
     return reported.with_remedies(offer if remedy is chosen else remedy for remedy in remedies)
 
 
-def _with_refusal(remedy: Remedy, declined: DeclinedStep) -> Remedy:
+def _with_refusal(remedy: Remedy, refused_steps: RefusedStep) -> Remedy:
     """Add the planner's refusal to a remedy that only the doctor can apply.
 
     Such a remedy has no manual commands. Any other is returned unchanged, as is one that has the reason already.
     """
     is_for_doctor = remedy.action or remedy.needs_system_account
-    if not is_for_doctor or remedy.commands or declined.reason in remedy.text:
+    if not is_for_doctor or remedy.commands or refused_steps.reason in remedy.text:
         return remedy
     return with_blocker(
-        remedy, Blocker(statements(f"The doctor cannot do this yet: {declined.reason}"), declined.causes)
+        remedy, Blocker(statements(f"The doctor cannot do this yet: {refused_steps.reason}"), refused_steps.causes)
     )
 
 
@@ -311,7 +311,7 @@ def _permits_for_all(report: Report, plans: Sequence[WholePlan], planner: Planne
     unrepaired = [reported for reported in report.roots if reported.id not in repaired_ids]
     has_blocked_repair = any(_is_default_repair(reported) for reported in unrepaired)
     # the gate can refuse a restart for a moment, such as during an election
-    has_blocked_restart = any(restart.obstacle for restart in restarts)
+    has_blocked_restart = any(restart.refusal for restart in restarts)
     may_reveal_more = _may_reveal_more_faults(report, planner.cluster, repaired_ids, permits)
     if has_blocked_repair or has_blocked_restart or may_reveal_more:
         permits.update(planner.later_permits)

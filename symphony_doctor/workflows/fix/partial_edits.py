@@ -9,12 +9,12 @@ from msgspec.structs import replace
 
 from symphony_doctor.model.action import Action
 from symphony_doctor.model.finding import Severity
-from symphony_doctor.model.plan import DeclinedStep, Outcome, Plan, PlannedStep, Verdict
+from symphony_doctor.model.plan import PlannedStep, RefusedStep, RepairPlan, StepOutcome, StepVerdict
 from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.model.steps import Edit
-from symphony_doctor.repairs.plan import decline_step, first_remedy
+from symphony_doctor.repairs.plan import first_remedy, refuse_step
 
-_NOT_APPLIED: Final = frozenset({Verdict.REFUSED, Verdict.FAILED, Verdict.LEFT_OUT})
+_NOT_APPLIED: Final = frozenset({StepVerdict.REFUSED, StepVerdict.FAILED, StepVerdict.LEFT_OUT})
 
 
 def _edits_configuration(action_name: str, actions: Mapping[str, Action]) -> bool:
@@ -27,7 +27,7 @@ def edited_node(planned: PlannedStep, actions: Mapping[str, Action]) -> str | No
     return step["node"] if _edits_configuration(step.action, actions) and step.waits else None
 
 
-def with_one_rebuild_each(plan: Plan, actions: Mapping[str, Action]) -> tuple[Plan, frozenset[str]]:
+def with_one_rebuild_each(plan: RepairPlan, actions: Mapping[str, Action]) -> tuple[RepairPlan, frozenset[str]]:
     """Return a plan that rebuilds each node at most once, and the IDs of the findings that these rebuilds cover.
 
     A rebuild restores a node from its peers. So only the first one stays: further rebuilds and edits of that node
@@ -51,7 +51,7 @@ def with_one_rebuild_each(plan: Plan, actions: Mapping[str, Action]) -> tuple[Pl
     return replace(plan, steps=tuple(steps)), frozenset(covered_ids)
 
 
-def _first_rebuild_by_node(plan: Plan) -> dict[str, PlannedStep]:
+def _first_rebuild_by_node(plan: RepairPlan) -> dict[str, PlannedStep]:
     rebuild_by_node: dict[str, PlannedStep] = {}
     for planned in plan.steps:
         if planned.step.rebuilds:
@@ -59,12 +59,16 @@ def _first_rebuild_by_node(plan: Plan) -> dict[str, PlannedStep]:
     return rebuild_by_node
 
 
-def without_partial_edits(plan: Plan, report: Report, actions: Mapping[str, Action]) -> Plan:
+def without_partial_edits(plan: RepairPlan, report: Report, actions: Mapping[str, Action]) -> RepairPlan:
     """Refuse all configuration edits of a node if one of its errors needs an edit that is refused or manual.
 
     The edits of a node take effect with one restart, so they are applied together or not at all.
     """
-    refused_ids = {declined.finding for declined in plan.declined if _edits_configuration(declined.action, actions)}
+    refused_ids = {
+        refused_steps.finding
+        for refused_steps in plan.refused_steps
+        if _edits_configuration(refused_steps.action, actions)
+    }
     reason_by_node: dict[str, str] = {}
     for reported in report.roots:
         for node in _nodes_with_blocked_edit(reported, is_refused=reported.id in refused_ids):
@@ -92,21 +96,23 @@ def _is_manual(edit: Edit) -> bool:
     return bool(edit.change.line) and not edit.change.operation
 
 
-def without_edits(plan: Plan, reasons: Mapping[str, str], actions: Mapping[str, Action]) -> Plan:
+def without_edits(plan: RepairPlan, reasons: Mapping[str, str], actions: Mapping[str, Action]) -> RepairPlan:
     """Refuse each finding that needs an edit of a node in ``reasons``, and drop the steps for its symptoms too.
 
     ``reasons`` has the reason for the refusal, by node name.
     """
-    declined: dict[str, DeclinedStep] = {}
+    refused_steps: dict[str, RefusedStep] = {}
     for planned in plan.steps:
         node = edited_node(planned, actions) or ""
         if reason := reasons.get(node):
-            declined[planned.finding] = decline_step(planned, reason)
-    steps = [planned for planned in plan.steps if planned.finding not in declined and planned.cause not in declined]
-    return replace(plan, steps=tuple(steps), declined=(*plan.declined, *declined.values()))
+            refused_steps[planned.finding] = refuse_step(planned, reason)
+    steps = [
+        planned for planned in plan.steps if planned.finding not in refused_steps and planned.cause not in refused_steps
+    ]
+    return replace(plan, steps=tuple(steps), refused_steps=(*plan.refused_steps, *refused_steps.values()))
 
 
-def partial_edits(outcomes: Sequence[Outcome], actions: Mapping[str, Action]) -> list[Outcome]:
+def partial_edits(outcomes: Sequence[StepOutcome], actions: Mapping[str, Action]) -> list[StepOutcome]:
     """Return the edits that were made although another edit of the same node or finding was not.
 
     Such edits work only together, so the caller undoes them. Only the edits for root causes count.

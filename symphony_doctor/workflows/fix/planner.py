@@ -22,14 +22,14 @@ from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Operation
 from symphony_doctor.model.finding import Causes
 from symphony_doctor.model.keys import has_system_key, system_account
-from symphony_doctor.model.plan import DeclinedStep, Permit, Plan, PlannedRestart, PlannedStep
+from symphony_doctor.model.plan import Permit, PlannedRestart, PlannedStep, RefusedStep, RepairPlan
 from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.model.steps import ChangeOwner
 from symphony_doctor.operations.shell import NodeShell
 from symphony_doctor.repairs.actions.procedure import steps_in
-from symphony_doctor.repairs.plan import decline, first_remedy, make_plan, proposals
+from symphony_doctor.repairs.plan import first_remedy, make_plan, proposals, refuse_finding
 from symphony_doctor.safety.blind_restart import uncompared_replicas
-from symphony_doctor.safety.gate import Consent, Gate, Ground
+from symphony_doctor.safety.gate import AcceptedRisks, Gate, RefusalKind
 from symphony_doctor.safety.rollouts import rollout_after_start
 from symphony_doctor.safety.scaled_down import dropped_pods
 from symphony_doctor.sources.nats.credentials import Credentials
@@ -49,7 +49,7 @@ _KEY_PERMITS: Final = frozenset({Permit.SYSTEM_KEY, Permit.TEMPORARY_KEYS})
 class WholePlan(Struct, frozen=True):
     """The steps of a repair, with the restarts that follow them and the access that they need."""
 
-    plan: Plan
+    plan: RepairPlan
     restarts: tuple[PlannedRestart, ...] = ()
     key: KeyPlan | None = None
     """how the system account gets a signing key, with which the doctor can log in to it"""
@@ -109,9 +109,9 @@ class WholePlan(Struct, frozen=True):
         waiting = frozenset(ids[step_id] for step_id in self.waiting if step_id in ids)
         return replace(self, plan=replace(self.plan, steps=steps), waiting=waiting)
 
-    def with_declined(self, declined: Iterable[DeclinedStep]) -> WholePlan:
+    def with_refused(self, refused_steps: Iterable[RefusedStep]) -> WholePlan:
         """Return the same plan with another list of declined repairs."""
-        return replace(self, plan=replace(self.plan, declined=tuple(declined)))
+        return replace(self, plan=replace(self.plan, refused_steps=tuple(refused_steps)))
 
 
 def permits_of(options: RepairOptions) -> frozenset[Permit]:
@@ -320,14 +320,14 @@ class Planner:
             covered=covered_ids,
         )
 
-    def _accounts_without_key(self, plan: Plan, access: RepairAccess) -> set[str]:
+    def _accounts_without_key(self, plan: RepairPlan, access: RepairAccess) -> set[str]:
         """Return the accounts that the steps of a plan log in to, and for which ``access`` has no key."""
         accounts = {planned.step.access.account for planned in plan.steps if planned.step.access is not None}
         return {account for account in accounts if not access.has_key(account, self.cluster)}
 
     def _plan_steps(
         self, name: str, report: Report, access: RepairAccess, tried: Collection[tuple[str, str]]
-    ) -> tuple[Plan, frozenset[str]]:
+    ) -> tuple[RepairPlan, frozenset[str]]:
         """Plan the steps that were not ``tried`` yet. Also return the findings that the rebuild of a node covers.
 
         ``name`` becomes the id of the plan. ``tried`` has pairs of a finding ID and an action.
@@ -337,7 +337,7 @@ class Planner:
         untried = tuple(planned for planned in plan.steps if (planned.finding, planned.step.action) not in tried)
         return with_one_rebuild_each(replace(plan, steps=untried), self.actions)
 
-    def _steps_waiting_for_key(self, plan: Plan, keyless_accounts: Collection[str]) -> frozenset[str]:
+    def _steps_waiting_for_key(self, plan: RepairPlan, keyless_accounts: Collection[str]) -> frozenset[str]:
         """Return the steps that need the system account: to log in, to add a temporary key, or to read their stream.
 
         ``keyless_accounts`` are those that the doctor can log in to only with a temporary signing key. A provisional
@@ -354,7 +354,7 @@ class Planner:
 
     def _needed_permits(
         self,
-        plan: Plan,
+        plan: RepairPlan,
         restarts: Iterable[PlannedRestart],
         deferred: Sequence[ReportedFinding],
         keyless_accounts: Collection[str],
@@ -381,11 +381,11 @@ class Planner:
         reasons: dict[str, str] = {}
         for restart in restarts:
             node = self.cluster.node(restart.node)
-            if not restart.obstacle or node is None or node.is_down:
+            if not restart.refusal or node is None or node.is_down:
                 continue  # only the refused restarts of running nodes count
-            grounds = {refusal.ground for refusal in self._gate.objections((node.name,), Operation.RESTART)}
-            if Ground.QUORUM in grounds:
-                reasons[node.name] = f"{node.name} must restart for it, which is not possible now. {restart.obstacle}"
+            grounds = {refusal.ground for refusal in self._gate.gate_refusals((node.name,), Operation.RESTART)}
+            if RefusalKind.QUORUM in grounds:
+                reasons[node.name] = f"{node.name} must restart for it, which is not possible now. {restart.refusal}"
         return reasons
 
     def _plan_restarts(
@@ -462,7 +462,7 @@ class Planner:
         return sorted(names, key=sort_key)
 
     def restart(
-        self, name: str, operation: Operation, permits: Collection[Permit], waived: Collection[Ground] = ()
+        self, name: str, operation: Operation, permits: Collection[Permit], waived: Collection[RefusalKind] = ()
     ) -> PlannedRestart:
         """Plan the start or the restart of a node, with its costs, and with the permits that the safety gate demands.
 
@@ -477,17 +477,17 @@ class Planner:
         losses: tuple[str, ...] = ()
         losses_unless_resumed: tuple[str, ...] = ()
         remaining_refusals = []
-        for refusal in self._gate.objections((name,), operation):
-            if gets_key and refusal.ground is Ground.UNKNOWN:
+        for refusal in self._gate.gate_refusals((name,), operation):
+            if gets_key and refusal.ground is RefusalKind.UNKNOWN:
                 # the gate lacks evidence, which a login to the system account will provide
                 used_permits.add(Permit.SYSTEM_KEY)
-            elif may_pause and Consent(pauses=True).covers(refusal, self._gate.stopping((name,))):
+            elif may_pause and AcceptedRisks(pauses=True).covers(refusal, self._gate.stopping((name,))):
                 used_permits.add(Permit.ALLOW_PAUSE)
                 costs.append(replace(refusal, advice="").sentence)
-            elif refusal.ground is Ground.MEMORY and name in self._gate.stopping((name,)).down:
+            elif refusal.ground is RefusalKind.MEMORY and name in self._gate.stopping((name,)).down:
                 # a server that hangs keeps its memory if it can be resumed
                 losses_unless_resumed = refusal.items
-            elif refusal.ground is Ground.MEMORY and self._gate.stopping((name,)).loses_only_positions:
+            elif refusal.ground is RefusalKind.MEMORY and self._gate.stopping((name,)).loses_only_positions:
                 losses = refusal.items
             elif refusal.ground not in waived:
                 remaining_refusals.append(refusal.sentence)
@@ -496,7 +496,7 @@ class Planner:
         if name in self._shells:
             command = "; ".join(self._shells[name].control_commands(operation))
         if remaining_refusals:
-            return PlannedRestart(name, command, obstacle=remaining_refusals[0])
+            return PlannedRestart(name, command, refusal=remaining_refusals[0])
         if not command:
             return PlannedRestart(name, command)
         return PlannedRestart(
@@ -519,7 +519,7 @@ def _only_node_repairs(
     """
     later_ids = full_plan.repaired - full_plan.covered - {planned.finding for planned in node_repairs}
     return WholePlan(
-        Plan(name, node_repairs, ()),
+        RepairPlan(name, node_repairs, ()),
         permits=full_plan.permits | {Permit.SYSTEM_KEY},
         covered=full_plan.repaired,
         foreseen=tuple(reported for reported in report.roots if reported.id in later_ids),
@@ -535,8 +535,8 @@ def _with_key_refusal(reduced_plan: WholePlan, full_plan: WholePlan, report: Rep
     """
     blocked_ids = full_plan.repaired - reduced_plan.repaired
     blocked = [reported for reported in report.roots if reported.id in blocked_ids]
-    reduced_plan = reduced_plan.with_declined(full_plan.plan.declined)
-    return decline_findings(reduced_plan, blocked, refusal.reason, refusal.causes)
+    reduced_plan = reduced_plan.with_refused(full_plan.plan.refused_steps)
+    return refuse_findings(reduced_plan, blocked, refusal.reason, refusal.causes)
 
 
 def _nodes_started_anyway(whole_plan: WholePlan) -> list[str]:
@@ -549,23 +549,25 @@ def _nodes_started_anyway(whole_plan: WholePlan) -> list[str]:
     return starting
 
 
-def _without_needless_refusals(plan: Plan, restarts: tuple[PlannedRestart, ...]) -> Plan:
+def _without_needless_refusals(plan: RepairPlan, restarts: tuple[PlannedRestart, ...]) -> RepairPlan:
     """Return a plan that omits the refusal of an action if one of the restarts repairs its finding anyway."""
     restarted_ids = _repaired_by_restarts(restarts)
-    return replace(plan, declined=tuple(refusal for refusal in plan.declined if refusal.finding not in restarted_ids))
+    return replace(
+        plan, refused_steps=tuple(refusal for refusal in plan.refused_steps if refusal.finding not in restarted_ids)
+    )
 
 
-def _waived_grounds(*, has_new_files: bool, follows_other_node: bool) -> set[Ground]:
+def _waived_grounds(*, has_new_files: bool, follows_other_node: bool) -> set[RefusalKind]:
     """Return the kinds of refusals of the safety gate that do not count when the restart of a node is planned.
 
     If earlier steps give the node new files, refusals about its present files are obsolete. If another node stops or
     starts first, the present quorum and replicas prove nothing: the gate judges them again right before the stop.
     """
-    waived: set[Ground] = set()
+    waived: set[RefusalKind] = set()
     if has_new_files:
-        waived.update({*COMING_BACK, Ground.NEXT_START, Ground.EDIT})
+        waived.update({*COMING_BACK, RefusalKind.NEXT_START, RefusalKind.EDIT})
     if follows_other_node:
-        waived.update({Ground.QUORUM, Ground.REPLICAS})
+        waived.update({RefusalKind.QUORUM, RefusalKind.REPLICAS})
     return waived
 
 
@@ -621,10 +623,10 @@ def _repairs_node(planned: PlannedStep) -> bool:
     return bool(planned.step.rebuilds) or _only_changes_owner(planned)
 
 
-def decline_findings(
+def refuse_findings(
     whole_plan: WholePlan, findings: Iterable[ReportedFinding], reason: str, causes: Causes = frozenset()
 ) -> WholePlan:
     """Return a plan that lists some findings as not repaired. The ``reason`` replaces their earlier reasons."""
-    refusals = {reported.id: decline(reported, reason, causes=causes) for reported in findings}
-    other_refusals = [refusal for refusal in whole_plan.plan.declined if refusal.finding not in refusals]
-    return whole_plan.with_declined([*other_refusals, *refusals.values()])
+    refusals = {reported.id: refuse_finding(reported, reason, causes=causes) for reported in findings}
+    other_refusals = [refusal for refusal in whole_plan.plan.refused_steps if refusal.finding not in refusals]
+    return whole_plan.with_refused([*other_refusals, *refusals.values()])

@@ -8,31 +8,31 @@ from msgspec import Struct, field
 
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.finding import Severity
-from symphony_doctor.model.plan import Outcome, Permit, PlannedRestart, Verdict
+from symphony_doctor.model.plan import Permit, PlannedRestart, StepOutcome, StepVerdict
 from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.safety.recovery import server_id, still_runs
 from symphony_doctor.workflows.fix.planner import WholePlan
-from symphony_doctor.workflows.fix.restarts import applied, nodes_with_new_files
+from symphony_doctor.workflows.fix.restarts import nodes_with_new_files, successful_steps
 
-_UNTOUCHED = frozenset({Verdict.REFUSED, Verdict.NOT_NEEDED, Verdict.LEFT_OUT})
+_UNTOUCHED = frozenset({StepVerdict.REFUSED, StepVerdict.NOT_NEEDED, StepVerdict.LEFT_OUT})
 
 
 class Round(Struct, frozen=True):
     """The report that a round was planned from, the outcomes of its steps, and the nodes that it has restarted."""
 
     report: Report
-    outcomes: tuple[Outcome, ...]
+    outcomes: tuple[StepOutcome, ...]
     restarted: frozenset[str]
 
 
-class Progress(Struct):
+class RepairProgress(Struct):
     """The state that one call of `fix` carries from round to round, and into its final report."""
 
     may_restart: bool
     """the doctor restarts nodes itself, because of ``--restart`` or of a confirmed plan"""
     has_changed: bool = False
     has_restarted: bool = False
-    outcomes: list[Outcome] = field(default_factory=list)
+    outcomes: list[StepOutcome] = field(default_factory=list)
     rounds: list[Round] = field(default_factory=list)
     seen_ids: set[str] = field(default_factory=set)
     """the findings that existed when any of the plans was made"""
@@ -85,15 +85,15 @@ class Progress(Struct):
         self.confirmed_restarts.extend(whole_plan.restarts)
         self.used_permits.update(whole_plan.permits)
 
-    def note_applied(self, outcomes: Sequence[Outcome], cluster_before: Cluster) -> None:
+    def note_applied(self, outcomes: Sequence[StepOutcome], cluster_before: Cluster) -> None:
         """Remember the outcomes of a plan, and the servers that must restart to load their new files."""
         self.outcomes.extend(outcomes)
         if any(outcome.verdict not in _UNTOUCHED for outcome in outcomes):
             self.has_changed = True
-        for name in nodes_with_new_files(applied(outcomes)):
+        for name in nodes_with_new_files(successful_steps(outcomes)):
             self.servers_with_old_files[name] = server_id(cluster_before, name)
 
-    def note_round(self, report: Report, outcomes: Sequence[Outcome], restarted: Collection[str]) -> None:
+    def note_round(self, report: Report, outcomes: Sequence[StepOutcome], restarted: Collection[str]) -> None:
         """Remember which restarts and steps for the findings of a report the next rounds must not repeat.
 
         Each ``restarted`` node counts as tried for every root finding. After a restart, only the successful steps count
@@ -109,7 +109,7 @@ class Progress(Struct):
             for reported in report.roots:
                 self.tried.update((reported.id, node) for node in restarted)
             # a step that failed while a node was down may work after its restart
-            finished_steps = applied(outcomes)
+            finished_steps = successful_steps(outcomes)
         else:
             finished_steps = [outcome.planned for outcome in outcomes if not _needs_new_plan(outcome, report)]
         self.tried.update((planned.finding, planned.step.action) for planned in finished_steps)
@@ -127,12 +127,12 @@ class Progress(Struct):
         """Return the nodes that still run with files which this repair has replaced."""
         return sorted(name for name, server in self.servers_with_old_files.items() if still_runs(cluster, name, server))
 
-    def edits_awaiting_restart(self, cluster: Cluster) -> list[Outcome]:
+    def edits_awaiting_restart(self, cluster: Cluster) -> list[StepOutcome]:
         """Return the successful edits for which none of the nodes has restarted yet."""
         awaiting = set(self.nodes_awaiting_restart(cluster))
         edits = []
         for outcome in self.outcomes:
-            nodes = nodes_with_new_files(applied([outcome]))
+            nodes = nodes_with_new_files(successful_steps([outcome]))
             if nodes and nodes <= awaiting:
                 edits.append(outcome)
         return edits
@@ -173,7 +173,7 @@ def has_settled(report: Report, earlier_ids: Collection[str], *, is_electing: bo
     return all(error.cause in earlier_ids for error in new_errors)
 
 
-def _needs_new_plan(outcome: Outcome, report: Report) -> bool:
+def _needs_new_plan(outcome: StepOutcome, report: Report) -> bool:
     """Tell whether the finding of a step may need the same action again, with other parameters.
 
     That holds for a step that was refused because the cluster has changed. For the rebuild of a node, it holds after
@@ -182,10 +182,10 @@ def _needs_new_plan(outcome: Outcome, report: Report) -> bool:
     if not outcome.planned.step.rebuilds:
         return outcome.is_outdated
     # the damage of a node can change after the plan
-    if outcome.verdict is Verdict.REFUSED:
+    if outcome.verdict is StepVerdict.REFUSED:
         return True
     # a plan rebuilds only one node of a finding
-    if outcome.verdict is Verdict.NOT_FIXED:
+    if outcome.verdict is StepVerdict.NOT_FIXED:
         for reported in report.findings:
             if reported.id == outcome.planned.finding:
                 return len(reported.finding.nodes) > 1

@@ -19,7 +19,7 @@ from symphony_doctor.changes.runner.checklist import Checklist
 from symphony_doctor.changes.runner.node_steps import key_steps
 from symphony_doctor.changes.runner.runner import PlanFailed, Runner
 from symphony_doctor.changes.runner.step import ChangeStep
-from symphony_doctor.changes.session import ChangeSession, Outdated
+from symphony_doctor.changes.session import ChangeSession, ClusterChanged
 from symphony_doctor.changes.system_access import KeyPlan
 from symphony_doctor.engine.ineffective import attempt_key
 from symphony_doctor.engine.providers import Provider
@@ -27,7 +27,7 @@ from symphony_doctor.errors import UsageError
 from symphony_doctor.model.check import Check
 from symphony_doctor.model.command import Operation, doctor_line
 from symphony_doctor.model.finding import Severity
-from symphony_doctor.model.plan import Outcome, Permit, Plan, Verdict
+from symphony_doctor.model.plan import Permit, RepairPlan, StepOutcome, StepVerdict
 from symphony_doctor.model.report import Report
 from symphony_doctor.operations.shell import NodeShell
 from symphony_doctor.repairs.actions.procedure import can_be_undone
@@ -47,14 +47,14 @@ from symphony_doctor.workflows.fix.differences import with_differences
 from symphony_doctor.workflows.fix.display import PlanDisplay, command_printer
 from symphony_doctor.workflows.fix.ineffective import ineffective_remedies
 from symphony_doctor.workflows.fix.planner import Planner, WholePlan, permits_of
-from symphony_doctor.workflows.fix.progress import Progress
+from symphony_doctor.workflows.fix.progress import RepairProgress
 from symphony_doctor.workflows.fix.restarts import Restarts, renamed_nodes
-from symphony_doctor.workflows.fix.result import Repaired, report_result
+from symphony_doctor.workflows.fix.result import RepairResult, report_result
 from symphony_doctor.workflows.fix.selection import plan_selected, planner_for
 from symphony_doctor.workflows.fix.steps import Repairs, all_actions, edited_nodes, executor_of
 
 _MAX_ROUNDS = 5
-_SUCCESSES = frozenset({Verdict.FIXED, Verdict.WRITTEN, Verdict.NOT_NEEDED})
+_SUCCESSES = frozenset({StepVerdict.FIXED, StepVerdict.WRITTEN, StepVerdict.NOT_NEEDED})
 
 
 async def diagnose_and_repair(
@@ -64,7 +64,7 @@ async def diagnose_and_repair(
     wait: float = 0.0,
     *,
     shown: Sequence[Check] = (),
-) -> Repaired:
+) -> RepairResult:
     """Diagnose the cluster with the ``chosen`` checks, repair their findings, and report the result.
 
     ``providers`` supply the actions of plugins. The first diagnosis waits up to ``wait`` seconds for a healthy cluster.
@@ -72,14 +72,14 @@ async def diagnose_and_repair(
     """
     report = await _diagnose(session, chosen, wait)
 
-    repair = Repair(session, providers)
+    repair = RepairRun(session, providers)
     was_aborted = False
     try:
         with repair.work.recorded({check.code for check in chosen}):
             report = await repair.in_rounds(report, chosen)
-    except (Outdated, RestartFailed, PlanFailed) as error:
+    except (ClusterChanged, RestartFailed, PlanFailed) as error:
         message = str(error) if isinstance(error, PlanFailed) else f"{error}."
-        session.dialogue.tell(message)
+        session.dialogue.notify(message)
         report, _ = await session.diagnose(chosen)
         was_aborted = True
     except UsageError as error:
@@ -96,7 +96,7 @@ async def diagnose_and_repair(
 
 
 async def _with_next_remedies(
-    session: ChangeSession, progress: Progress, report: Report, chosen: Sequence[Check]
+    session: ChangeSession, progress: RepairProgress, report: Report, chosen: Sequence[Check]
 ) -> Report:
     """Write the remedies that did not help to the journal, and return a new report, which has the next remedies.
 
@@ -140,15 +140,15 @@ def _asked_ids(session: ChangeSession, report: Report) -> set[str]:
     return asked.difference(options.unselected_findings(report))
 
 
-class Repair:
+class RepairRun:
     """The repairs of one call. A person at a terminal is offered every permit; otherwise the options decide."""
 
     def __init__(self, session: ChangeSession, providers: Sequence[Provider] = ()) -> None:
         """Prepare a repair with the built-in actions and those of the plugins in ``providers``."""
-        self.progress = Progress(may_restart=session.options.restart and not session.options.dry_run)
+        self.progress = RepairProgress(may_restart=session.options.restart and not session.options.dry_run)
         self.work = FixWork(session)
         """the record of the confirmed repairs, by which a later command recognises an interrupted one"""
-        self.actions = all_actions(providers, session.dialogue.tell)
+        self.actions = all_actions(providers, session.dialogue.notify)
         self._session = session
         self._permits = frozenset(Permit) if session.dialogue.can_ask else permits_of(session.options)
         """the permissions that a plan may use, such as ``--restart``; all of them if a person can confirm the plan"""
@@ -162,7 +162,7 @@ class Repair:
         self._agreement = Agreement(session.dialogue, session.options.confirmed)
 
     @property
-    def outcomes(self) -> list[Outcome]:
+    def outcomes(self) -> list[StepOutcome]:
         """Return the outcomes of the steps of all rounds so far."""
         return self.progress.outcomes
 
@@ -197,7 +197,7 @@ class Repair:
 
         whole_plan = await self._plan(planner, report, unchosen)
         for line in timeout_lines(report):
-            session.dialogue.tell(f"TIMEOUT {line}")
+            session.dialogue.notify(f"TIMEOUT {line}")
         self._display.show(whole_plan, is_covered=self._agreement.covers(whole_plan))
         progress.note_planned(whole_plan, _asked_ids(session, report))
         if session.options.dry_run:
@@ -244,13 +244,13 @@ class Repair:
                 await self._runner.run(change, self._steps(key, repairs, restarts))
                 await self._runner.verify_service(change)
             except PlanFailed as failure:
-                failure.raise_if_input_is_wrong(session.dialogue.tell)
-                has_cluster_changed = isinstance(failure.cause, Outdated)
+                failure.raise_if_input_is_wrong(session.dialogue.notify)
+                has_cluster_changed = isinstance(failure.cause, ClusterChanged)
                 is_rolled_back = failure.way_back.is_complete
                 if is_rolled_back or is_key_only or has_cluster_changed:
                     raise
                 # the next diagnosis can show why a node stays down, and the next round can repair that
-                session.dialogue.tell("\n".join((str(failure.cause), *failure.way_back.lines)))
+                session.dialogue.notify("\n".join((str(failure.cause), *failure.way_back.lines)))
             finally:
                 progress.note_round(report, repairs.outcomes, restarts.restarted)
         return self._may_repair_more(whole_plan, repairs, restarts, is_key_only=is_key_only)
@@ -293,7 +293,7 @@ class Repair:
         # if the replicas of a scaled stream differ, a restart could make an incomplete one the leader
         has_differences = any(outcome.differences for outcome in outcomes)
         if not progress.may_restart:
-            session.dialogue.tell(afterwards_text(outcomes, command_printer(cluster_before, session.request)))
+            session.dialogue.notify(afterwards_text(outcomes, command_printer(cluster_before, session.request)))
         elif not has_differences:
             # include the edits of earlier rounds: a restart that was unsafe then can be safe now
             yield from restarts.steps((*progress.edits_awaiting_restart(session.cluster), *outcomes))
@@ -309,7 +309,7 @@ class Repair:
         self.progress.has_changed |= key.is_extra
         self.progress.has_restarted = True
 
-    def _nodes_to_lock(self, whole_plan: WholePlan, ready: Plan, access: RepairAccess) -> list[NodeShell | Path]:
+    def _nodes_to_lock(self, whole_plan: WholePlan, ready: RepairPlan, access: RepairAccess) -> list[NodeShell | Path]:
         """Return the nodes whose locks a round requires. ``ready`` has the repairs that it applies.
 
         Starts alone require none, so that a lock which cannot be written does not keep a node down.
@@ -324,7 +324,7 @@ class Repair:
             nodes += (shells[node.name] for node in session.cluster.nodes if node.is_up and node.name in shells)
         return nodes
 
-    def _request_with_node_names(self, plan: Plan) -> Request:
+    def _request_with_node_names(self, plan: RepairPlan) -> Request:
         """Return a request that keeps the present names of the nodes whose server_name a plan changes.
 
         A diagnosis after the edit could otherwise rename such a node, while the plan restarts it under its old name.
@@ -341,7 +341,7 @@ class Repair:
         self._display.close(report, self.progress.nodes_awaiting_restart(session.cluster))
         applied_steps = (outcome.planned.step for outcome in self.outcomes if outcome.verdict.is_made)
         if any(can_be_undone(step, self.actions[step.action]) for step in applied_steps):
-            session.dialogue.tell(f"To undo: {doctor_line('fix undo', self._plan_id)}")
+            session.dialogue.notify(f"To undo: {doctor_line('fix undo', self._plan_id)}")
 
     async def _plan(self, planner: Planner, report: Report, unchosen: Collection[str]) -> WholePlan:
         """Plan the repairs for a report, with a diff of each file that they rebuild.

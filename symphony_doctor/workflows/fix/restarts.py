@@ -7,9 +7,9 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from typing import Final
 
 from symphony_doctor.changes.restarter import Restarter, RestartFailed
-from symphony_doctor.changes.runner.step import ChangeStep, StepKey, StepResult
-from symphony_doctor.changes.session import Change, ChangeSession, GateRefused
-from symphony_doctor.legacy.commands import typed
+from symphony_doctor.changes.runner.step import ChangeStep, ChecklistLine, StepKey
+from symphony_doctor.changes.session import ChangeSession, ConfirmedChange, GateRefused
+from symphony_doctor.legacy.commands import to_typed_steps
 from symphony_doctor.legacy.unmarked_copies import unmarked_copy_warning
 from symphony_doctor.model import timing
 from symphony_doctor.model.cluster import Cluster
@@ -17,7 +17,7 @@ from symphony_doctor.model.command import Operation, confirmation
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.lookup import hangs, node_of
 from symphony_doctor.model.offers import node_options
-from symphony_doctor.model.plan import Outcome, PlannedRestart, PlannedStep, Verdict
+from symphony_doctor.model.plan import PlannedRestart, PlannedStep, StepOutcome, StepVerdict
 from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.model.stateful_sets import pod_awaited_before
 from symphony_doctor.model.steps import AnyStep, OkToStop, Resume, Wait
@@ -26,7 +26,7 @@ from symphony_doctor.operations.processes import resume
 from symphony_doctor.repairs.plan import first_remedy
 from symphony_doctor.reports._words import listing
 from symphony_doctor.reports.plan import restart_title
-from symphony_doctor.safety.gate import Consent, Gate
+from symphony_doctor.safety.gate import AcceptedRisks, Gate
 from symphony_doctor.safety.lost_machines import has_lost_store, peers_to_start_first
 from symphony_doctor.safety.only_copies import OnlyCopy, lost_with
 from symphony_doctor.steps.containers import pod_of
@@ -35,9 +35,9 @@ _WRONG_TEMPLATE: Final = "K8011"
 """Only a person can correct the template of a StatefulSet, and no start helps before that."""
 
 
-def due(
+def due_restarts(
     report: Report,
-    outcomes: Iterable[Outcome],
+    outcomes: Iterable[StepOutcome],
     failed_restarts: Collection[tuple[str, str]] = (),
     ignored: Collection[str] = (),
 ) -> dict[str, Operation]:
@@ -53,7 +53,7 @@ def due(
             continue
         for name, operation in restarts_for(reported, failed_restarts).items():
             operations.setdefault(name, operation)
-    for name in nodes_with_new_files(applied(outcomes)):
+    for name in nodes_with_new_files(successful_steps(outcomes)):
         operations.setdefault(name, Operation.RESTART)
     starts_first = sorted(operations, key=lambda name: (operations[name] is not Operation.START, name))
     return {name: operations[name] for name in starts_first}
@@ -81,9 +81,9 @@ def effective_operation(cluster: Cluster, name: str, operation: Operation) -> Op
     return Operation.RESTART if is_stuck and operation is Operation.START else operation
 
 
-def applied(outcomes: Iterable[Outcome]) -> list[PlannedStep]:
+def successful_steps(outcomes: Iterable[StepOutcome]) -> list[PlannedStep]:
     """Return the steps that succeeded, even if they still wait for a restart."""
-    return [outcome.planned for outcome in outcomes if outcome.verdict in {Verdict.WRITTEN, Verdict.FIXED}]
+    return [outcome.planned for outcome in outcomes if outcome.verdict in {StepVerdict.WRITTEN, StepVerdict.FIXED}]
 
 
 def nodes_with_new_files(steps: Iterable[PlannedStep]) -> set[str]:
@@ -95,7 +95,7 @@ def nodes_with_new_files(steps: Iterable[PlannedStep]) -> set[str]:
     nodes: set[str] = set()
     for planned in steps:
         if planned.step.waits:
-            nodes.update(follow_up.node for follow_up in typed(planned.step.afterwards) if follow_up.node)
+            nodes.update(follow_up.node for follow_up in to_typed_steps(planned.step.afterwards) if follow_up.node)
     return nodes
 
 
@@ -170,7 +170,7 @@ class Restarts:
         names = {restart.node for restart in planned}
         return bool(names) and not self._still_due((), names)
 
-    def steps(self, outcomes: Sequence[Outcome]) -> Iterator[ChangeStep]:
+    def steps(self, outcomes: Sequence[StepOutcome]) -> Iterator[ChangeStep]:
         """Yield a step for each confirmed start or restart that is still needed.
 
         A node needs one if the newest diagnosis demands it, or if the ``outcomes`` have changed its files. An
@@ -178,7 +178,7 @@ class Restarts:
         which may no longer need its restart. The user is asked to restart the nodes that the doctor cannot control.
         """
         session = self._session
-        due_nodes = due(session.report, outcomes, self._failed_restarts, self._ignored)
+        due_nodes = due_restarts(session.report, outcomes, self._failed_restarts, self._ignored)
         if due_nodes and (warning := unmarked_copy_warning(session.cluster, session.journal.directory)):
             raise RestartFailed(warning)
         _report_manual_restarts(session, [name for name in due_nodes if name not in session.shells])
@@ -196,17 +196,17 @@ class Restarts:
         confirmed_names = {restart.node for restart in self.confirmed if restart.command}
         return [name for name in names if name in self._session.shells and name in confirmed_names]
 
-    def _still_due(self, outcomes: Iterable[Outcome], names: Collection[str]) -> dict[str, Operation]:
+    def _still_due(self, outcomes: Iterable[StepOutcome], names: Collection[str]) -> dict[str, Operation]:
         """Return the starts and restarts among some nodes that the latest diagnosis and the ``outcomes`` demand.
 
         The ignored checks count only for nodes that are down: once the first node runs, a different check reports the
         others, and the user may not have selected that one.
         """
         report = self._session.report
-        of_all_checks = due(report, (), self._failed_restarts)
+        of_all_checks = due_restarts(report, (), self._failed_restarts)
         cluster = self._session.cluster
         revivals = {name: operation for name, operation in of_all_checks.items() if _revives(cluster, name, operation)}
-        operations = revivals | due(report, outcomes, self._failed_restarts, self._ignored)
+        operations = revivals | due_restarts(report, outcomes, self._failed_restarts, self._ignored)
         return {name: operation for name, operation in operations.items() if name in names}
 
 
@@ -235,7 +235,7 @@ class ResumeServers(ChangeStep):
         """Return the identity of the restart that it replaces."""
         return restart_keys(self._names[0])
 
-    async def apply(self, change: Change) -> Sequence[StepResult]:
+    async def apply(self, change: ConfirmedChange) -> Sequence[ChecklistLine]:
         """Resume the suspended processes. The others get no line, because their restart follows."""
         session = change.session
         resumed = [name for name in self._names if await resume(session.shells[name])]
@@ -243,8 +243,8 @@ class ResumeServers(ChangeStep):
         if resumed:
             # its routes and its leaders are gone, which would look like reasons for a restart
             await asyncio.sleep(timing.ELECTION_TIMEOUT_MAX)
-            await session.wait_for(lambda report: due(report, ()).keys().isdisjoint(resumed), timing.ELECTION)
-        return [StepResult(restart_keys(name), f"Resume the suspended process of {name}") for name in resumed]
+            await session.wait_for(lambda report: due_restarts(report, ()).keys().isdisjoint(resumed), timing.ELECTION)
+        return [ChecklistLine(restart_keys(name), f"Resume the suspended process of {name}") for name in resumed]
 
 
 class RestartForRepair(ChangeStep):
@@ -263,7 +263,7 @@ class RestartForRepair(ChangeStep):
         """Return the identity of the restart."""
         return restart_keys(self.where)
 
-    async def apply(self, change: Change) -> Sequence[StepResult] | None:
+    async def apply(self, change: ConfirmedChange) -> Sequence[ChecklistLine] | None:
         """Start or restart the node, and wait until it is healthy. Raises ``RestartFailed``.
 
         Return ``None`` after success. Return a result "left out" if the node has lost its data and could outvote
@@ -273,18 +273,18 @@ class RestartForRepair(ChangeStep):
         name = self.where
         if name in nodes_without_data(session.cluster):
             if stopped_peers := peers_to_start_first(session.cluster, node_of(session.cluster, name)):
-                return self.result(Verdict.LEFT_OUT, f"it has no data, and could outvote {listing(stopped_peers)}")
+                return self.result(StepVerdict.LEFT_OUT, f"it has no data, and could outvote {listing(stopped_peers)}")
             await self._wait_for_elections(session)
         accepted_risks = _accepted_risks(session, name, self._operation, self._restarts.confirmed)
         if accepted_risks is None:
-            return self.result(Verdict.LEFT_OUT)
+            return self.result(StepVerdict.LEFT_OUT)
 
         restarter = Restarter(change, accepted_risks)
         was_down = _revives(session.cluster, name, self._operation)
         try:
             before = await restarter.control(session.shells[name], self._operation)
         except GateRefused as refusal:
-            return self.result(Verdict.LEFT_OUT, str(refusal))
+            return self.result(StepVerdict.LEFT_OUT, str(refusal))
         except RestartFailed:
             self._restarts.restarted.add(name)
             raise
@@ -320,7 +320,7 @@ def _confirms_loss(session: ChangeSession, name: str, losses: list[str]) -> bool
 
 def _accepted_risks(
     session: ChangeSession, name: str, operation: Operation, confirmed: Collection[PlannedRestart]
-) -> Consent | None:
+) -> AcceptedRisks | None:
     """Return the pauses and losses that the user accepts for the restart of a node.
 
     Return ``None`` if its server hangs, and the user does not confirm the loss of its memory.
@@ -330,7 +330,7 @@ def _accepted_risks(
         return None
     planned = [restart for restart in confirmed if restart.node == name]
     pauses = session.options.allow_pause or any(restart.costs for restart in planned)
-    return Consent(pauses=pauses, lost_items=frozenset(losses).union(*(restart.losses for restart in planned)))
+    return AcceptedRisks(pauses=pauses, lost_items=frozenset(losses).union(*(restart.losses for restart in planned)))
 
 
 def _report_manual_restarts(session: ChangeSession, names: list[str]) -> None:
@@ -339,7 +339,7 @@ def _report_manual_restarts(session: ChangeSession, names: list[str]) -> None:
         return
     lacks_directory = any(node.directory is None for node in session.cluster.nodes if node.name in names)
     alternative = f", or use {node_options()}" if lacks_directory else ""
-    session.dialogue.tell(f"Restart {listing(names)} by hand{alternative}")
+    session.dialogue.notify(f"Restart {listing(names)} by hand{alternative}")
 
 
 def _revives(cluster: Cluster, name: str, operation: Operation) -> bool:

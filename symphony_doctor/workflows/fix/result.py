@@ -13,23 +13,23 @@ from symphony_doctor.model.action import Action
 from symphony_doctor.model.check import Check
 from symphony_doctor.model.command import Operation, shell_line
 from symphony_doctor.model.finding import Severity
-from symphony_doctor.model.plan import Permit, Verdict
+from symphony_doctor.model.plan import Permit, StepVerdict
 from symphony_doctor.model.report import Report
 from symphony_doctor.repairs.executor import SETTLE_SECONDS
 from symphony_doctor.reports._next_steps import repair_step
 from symphony_doctor.reports.plan import (
-    left_text,
+    manual_tasks_text,
     next_text,
 )
-from symphony_doctor.reports.timeouts import timeout_words
+from symphony_doctor.reports.timeouts import timeout_text
 from symphony_doctor.safety.dropped_settings import dropped_settings
 from symphony_doctor.workflows.diagnose import for_this_reader, with_feasible_commands
 from symphony_doctor.workflows.fix.planner import with_permits
-from symphony_doctor.workflows.fix.progress import Progress
+from symphony_doctor.workflows.fix.progress import RepairProgress
 from symphony_doctor.workflows.fix.selection import planner_for
 
 
-class Repaired(Struct, frozen=True):
+class RepairResult(Struct, frozen=True):
     """The end of a repair. ``report`` is about the selected checks, and decides the exit status.
 
     ``shown`` is the report for a person; ``None`` if nothing was changed, and the messages have the next step.
@@ -42,14 +42,14 @@ class Repaired(Struct, frozen=True):
 
 async def report_result(
     session: ChangeSession,
-    progress: Progress,
+    progress: RepairProgress,
     actions: Mapping[str, Action],
     report: Report,
     *,
     chosen: Sequence[Check],
     shown: Sequence[Check],
     was_aborted: bool,
-) -> Repaired:
+) -> RepairResult:
     """Print the problems that remain after a repair, and return its result.
 
     ``report`` is the last one of the ``chosen`` checks. ``shown`` are the checks of the report that the caller prints
@@ -59,12 +59,12 @@ async def report_result(
     has_failed = was_aborted or _has_failed(progress, report)
     if shown and not progress.has_changed:
         if _needs_full_report(session, progress, report):
-            return Repaired(report, shown=report, has_failed=has_failed)
+            return RepairResult(report, shown=report, has_failed=has_failed)
         # the plan has shown the findings, so the next command is enough
         if report.timeouts:
-            session.dialogue.tell(f"{timeout_words(report)}, so the diagnosis is incomplete.")
+            session.dialogue.notify(f"{timeout_text(report)}, so the diagnosis is incomplete.")
         _print_next_command(session, report, chosen)
-        return Repaired(report, shown=None, has_failed=has_failed)
+        return RepairResult(report, shown=None, has_failed=has_failed)
 
     shown_report = report
     hides_some_checks = not shown and len(chosen) < len(session.checks)
@@ -72,16 +72,16 @@ async def report_result(
         wider_report = await _settled_report(session, progress, shown)
         shown_report = await _with_next_commands(wider_report, session, progress, actions)
         if report.is_healthy and not shown_report.is_healthy:
-            session.dialogue.tell("The selected checks pass, and decide the exit status. The whole cluster:")
+            session.dialogue.notify("The selected checks pass, and decide the exit status. The whole cluster:")
     elif hides_some_checks and progress.has_changed and progress.may_restart:
         # the start of a node can cause errors that no selected check finds
         await _print_unselected_errors(session, progress, actions, chosen)
     if progress.outcomes or progress.may_restart:
-        session.dialogue.tell(left_text(shown_report, is_shown=bool(shown), width=session.dialogue.width))
-    return Repaired(report, shown=shown_report, has_failed=has_failed)
+        session.dialogue.notify(manual_tasks_text(shown_report, is_shown=bool(shown), width=session.dialogue.width))
+    return RepairResult(report, shown=shown_report, has_failed=has_failed)
 
 
-def _needs_full_report(session: ChangeSession, progress: Progress, report: Report) -> bool:
+def _needs_full_report(session: ChangeSession, progress: RepairProgress, report: Report) -> bool:
     """Tell whether a `fix` that has changed nothing should end with the whole report, not only the next command.
 
     It should if it had nothing to do, and does not just lack options. Then only a person can repair what is left, and
@@ -91,7 +91,7 @@ def _needs_full_report(session: ChangeSession, progress: Progress, report: Repor
     return not progress.had_work and not needs_options
 
 
-async def _settled_report(session: ChangeSession, progress: Progress, checks: Sequence[Check]) -> Report:
+async def _settled_report(session: ChangeSession, progress: RepairProgress, checks: Sequence[Check]) -> Report:
     """Return the persistent findings of some checks, once new errors have had the time to pass."""
     await session.wait_for(progress.has_settled, SETTLE_SECONDS, checks)
     if not session.report.is_healthy:
@@ -101,7 +101,7 @@ async def _settled_report(session: ChangeSession, progress: Progress, checks: Se
 
 
 async def _print_unselected_errors(
-    session: ChangeSession, progress: Progress, actions: Mapping[str, Action], chosen: Sequence[Check]
+    session: ChangeSession, progress: RepairProgress, actions: Mapping[str, Action], chosen: Sequence[Check]
 ) -> None:
     """Print the new errors that a report of the ``chosen`` checks omits, and the next command.
 
@@ -115,7 +115,7 @@ async def _print_unselected_errors(
         is_unreported = reported.id not in progress.seen_ids and reported.code not in chosen_codes
         if is_unreported and reported.severity >= Severity.ERROR:
             errors.append(reported)
-            session.dialogue.tell(
+            session.dialogue.notify(
                 f"New error outside the selection: {reported.code} {one_line(reported.finding.title)}"
             )
     if errors:
@@ -123,7 +123,7 @@ async def _print_unselected_errors(
 
 
 async def _with_next_commands(
-    report: Report, session: ChangeSession, progress: Progress, actions: Mapping[str, Action]
+    report: Report, session: ChangeSession, progress: RepairProgress, actions: Mapping[str, Action]
 ) -> Report:
     """Add the next commands to a report, and what only the repair knows: pending restarts, differences in streams."""
     restart_command = _restart_command(session, progress.nodes_awaiting_restart(session.cluster), actions)
@@ -152,14 +152,17 @@ def _restart_command(session: ChangeSession, nodes: Sequence[str], actions: Mapp
     return ("symphony-doctor", "restart", *nodes, *flags, *session.request.options)
 
 
-def _has_failed(progress: Progress, final_report: Report) -> bool:
+def _has_failed(progress: RepairProgress, final_report: Report) -> bool:
     """Tell whether a step has failed, or a restart is still pending although the doctor was allowed to make it.
 
     A step that was refused or seemed not to help does not count if its finding is gone in the end.
     """
     remaining_ids = {reported.id for reported in final_report.findings}
     for outcome in progress.outcomes:
-        if outcome.verdict in {Verdict.NOT_FIXED, Verdict.REFUSED} and outcome.planned.finding not in remaining_ids:
+        if (
+            outcome.verdict in {StepVerdict.NOT_FIXED, StepVerdict.REFUSED}
+            and outcome.planned.finding not in remaining_ids
+        ):
             continue
         if outcome.verdict.is_failure:
             return True
@@ -173,4 +176,4 @@ def _print_next_command(session: ChangeSession, report: Report, chosen: Sequence
     else:
         diagnose_command = ("symphony-doctor", "run", *session.request.options)
     report = replace(report, is_narrowed=len(chosen) < len(session.checks))
-    session.dialogue.tell(next_text(for_this_reader(report), shell_line(*diagnose_command), session.dialogue.width))
+    session.dialogue.notify(next_text(for_this_reader(report), shell_line(*diagnose_command), session.dialogue.width))

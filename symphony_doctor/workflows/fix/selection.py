@@ -11,13 +11,13 @@ from symphony_doctor.changes.session import ChangeSession
 from symphony_doctor.model.action import Action
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.lookup import by_key
-from symphony_doctor.model.plan import DeclinedStep, Permit
+from symphony_doctor.model.plan import Permit, RefusedStep
 from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.model.words import join_names
 from symphony_doctor.repairs.plan import is_choice
 from symphony_doctor.repairs.saved_report import limit_to_saved, read_saved
-from symphony_doctor.workflows.fix.planner import Planner, WholePlan, decline_findings
-from symphony_doctor.workflows.fix.progress import Progress
+from symphony_doctor.workflows.fix.planner import Planner, WholePlan, refuse_findings
+from symphony_doctor.workflows.fix.progress import RepairProgress
 from symphony_doctor.workflows.fix.restarts import restarts_for
 from symphony_doctor.workflows.fix.steps import edited_nodes
 
@@ -29,7 +29,12 @@ def planner_for(session: ChangeSession, actions: Mapping[str, Action]) -> Planne
 
 
 def plan_selected(
-    session: ChangeSession, planner: Planner, name: str, report: Report, permits: frozenset[Permit], progress: Progress
+    session: ChangeSession,
+    planner: Planner,
+    name: str,
+    report: Report,
+    permits: frozenset[Permit],
+    progress: RepairProgress,
 ) -> WholePlan:
     """Plan the findings that the user has selected. ``name`` becomes the id of the plan.
 
@@ -37,7 +42,7 @@ def plan_selected(
     its cause is not selected, it needs a decision, or it has changed since the saved report of ``--report``.
     """
     options = session.options
-    changed_since_saved: tuple[DeclinedStep, ...] = ()
+    changed_since_saved: tuple[RefusedStep, ...] = ()
     if options.saved is not None:
         report, changed_since_saved = limit_to_saved(report, read_saved(options.saved))
     report, open_choices = _select_findings(session, report, progress)
@@ -60,10 +65,10 @@ def plan_selected(
             report_of_check = replace(report, findings=tuple(findings))
             restarting = [reported for reported in findings if reported.id not in cause_by_id]
             trial_plan = planner.plan(name, report_of_check, all_permits, restarting=restarting, tried=progress.tried)
-            whole_plan = _decline_for_permits(whole_plan, findings, trial_plan, permits)
-    whole_plan = _decline_symptom_restarts(whole_plan, unrepaired, cause_by_id)
-    whole_plan = decline_findings(whole_plan, _choices_to_list(open_choices, progress), options.why_not_chosen)
-    return whole_plan.with_declined([*whole_plan.plan.declined, *changed_since_saved])
+            whole_plan = _refuse_for_permits(whole_plan, findings, trial_plan, permits)
+    whole_plan = _refuse_symptom_restarts(whole_plan, unrepaired, cause_by_id)
+    whole_plan = refuse_findings(whole_plan, _choices_to_list(open_choices, progress), options.why_not_chosen)
+    return whole_plan.with_refused([*whole_plan.plan.refused_steps, *changed_since_saved])
 
 
 def _cause_by_symptom(report: Report) -> dict[str, str]:
@@ -71,7 +76,7 @@ def _cause_by_symptom(report: Report) -> dict[str, str]:
     return {reported.id: reported.cause for reported in report.findings if reported.cause is not None}
 
 
-def _choices_to_list(open_choices: list[ReportedFinding], progress: Progress) -> list[ReportedFinding]:
+def _choices_to_list(open_choices: list[ReportedFinding], progress: RepairProgress) -> list[ReportedFinding]:
     """Return the findings that a plan lists as needing a decision: root findings that are warnings or errors.
 
     A choice that the user has just answered is not listed again.
@@ -87,12 +92,12 @@ def _with_foreseen(whole_plan: WholePlan, report: Report) -> WholePlan:
     """
     repaired_ids = whole_plan.repaired
     removed_causes = _as_refusal_causes(report, repaired_ids)
-    refusals = whole_plan.plan.declined
+    refusals = whole_plan.plan.refused_steps
     unblocked_ids = {refusal.finding for refusal in refusals if not removed_causes.isdisjoint(refusal.causes)}
     foreseen_ids = unblocked_ids - repaired_ids
     foreseen = [reported for reported in report.roots if reported.id in foreseen_ids]
     whole_plan = replace(whole_plan, foreseen=(*whole_plan.foreseen, *foreseen))
-    return whole_plan.with_declined(refusal for refusal in refusals if refusal.finding not in foreseen_ids)
+    return whole_plan.with_refused(refusal for refusal in refusals if refusal.finding not in foreseen_ids)
 
 
 def _as_refusal_causes(report: Report, finding_ids: frozenset[str]) -> set[tuple[str, str]]:
@@ -107,7 +112,7 @@ def _as_refusal_causes(report: Report, finding_ids: frozenset[str]) -> set[tuple
     return causes
 
 
-def _is_unrelated_warning(session: ChangeSession, reported: ReportedFinding, progress: Progress) -> bool:
+def _is_unrelated_warning(session: ChangeSession, reported: ReportedFinding, progress: RepairProgress) -> bool:
     """Tell whether a finding would interrupt a repair with a question, although it is only a warning.
 
     That holds for a warning that the confirmed plan does not have, unless it is on a node whose files the plan has
@@ -122,7 +127,7 @@ def _is_unrelated_warning(session: ChangeSession, reported: ReportedFinding, pro
     return not _may_follow_from_repair(reported, progress)
 
 
-def _may_follow_from_repair(reported: ReportedFinding, progress: Progress) -> bool:
+def _may_follow_from_repair(reported: ReportedFinding, progress: RepairProgress) -> bool:
     """Tell whether a finding may be a consequence of what the repair has done so far.
 
     It may if it is on a node whose files were changed. It also may if it is new since the first diagnosis, and is
@@ -136,7 +141,7 @@ def _may_follow_from_repair(reported: ReportedFinding, progress: Progress) -> bo
     return is_new and (not nodes or not progress.started_nodes.isdisjoint(nodes))
 
 
-def _is_short_after_start(reported: ReportedFinding, progress: Progress) -> bool:
+def _is_short_after_start(reported: ReportedFinding, progress: RepairProgress) -> bool:
     """Tell whether a node that this command has started lacks messages, and has no additional ones.
 
     A server that starts empty can drop the messages of an interest stream, and could then lead without them. So the
@@ -150,7 +155,7 @@ def _is_short_after_start(reported: ReportedFinding, progress: Progress) -> bool
 
 
 def _select_findings(
-    session: ChangeSession, report: Report, progress: Progress
+    session: ChangeSession, report: Report, progress: RepairProgress
 ) -> tuple[Report, list[ReportedFinding]]:
     """Return a report with only the findings to plan, and the selected findings that are left out as open choices.
 
@@ -171,7 +176,9 @@ def _select_findings(
     return replace(report, findings=findings), open_choices
 
 
-def _is_open_choice(session: ChangeSession, reported: ReportedFinding, progress: Progress, *, has_errors: bool) -> bool:
+def _is_open_choice(
+    session: ChangeSession, reported: ReportedFinding, progress: RepairProgress, *, has_errors: bool
+) -> bool:
     """Tell whether a finding stays out of the plan, because its repair is a choice that the user has not made.
 
     The options can make the choice. So can a person at a terminal, who is asked about the choices in the plan, but
@@ -189,7 +196,7 @@ def _is_open_choice(session: ChangeSession, reported: ReportedFinding, progress:
     return not (session.dialogue.can_ask and _is_worth_asking(reported, progress, has_errors=has_errors))
 
 
-def _is_worth_asking(reported: ReportedFinding, progress: Progress, *, has_errors: bool) -> bool:
+def _is_worth_asking(reported: ReportedFinding, progress: RepairProgress, *, has_errors: bool) -> bool:
     """Tell whether a person at a terminal should be asked whether to repair a finding.
 
     Nobody is asked about an info. Nor is a new question asked about a warning while the report ``has_errors``, or
@@ -203,7 +210,7 @@ def _is_worth_asking(reported: ReportedFinding, progress: Progress, *, has_error
     return not any(remedy.values_of for remedy in reported.finding.remedies)
 
 
-def _decline_for_permits(
+def _refuse_for_permits(
     whole_plan: WholePlan, findings: Iterable[ReportedFinding], trial_plan: WholePlan, granted: frozenset[Permit]
 ) -> WholePlan:
     """Name the missing options as the reason for those findings that a ``trial_plan`` with all permits repairs.
@@ -215,12 +222,12 @@ def _decline_for_permits(
         return whole_plan
     repairable_ids = trial_plan.repaired
     if Permit.SYSTEM_KEY not in missing_permits:
-        repairable_ids -= {declined.finding for declined in whole_plan.plan.declined}
+        repairable_ids -= {refused_steps.finding for refused_steps in whole_plan.plan.refused_steps}
     repairable = [reported for reported in findings if reported.id in repairable_ids]
-    return decline_findings(whole_plan, repairable, f"the repair needs {join_names(Permit.options(missing_permits))}")
+    return refuse_findings(whole_plan, repairable, f"the repair needs {join_names(Permit.options(missing_permits))}")
 
 
-def _decline_symptom_restarts(
+def _refuse_symptom_restarts(
     whole_plan: WholePlan, findings: Iterable[ReportedFinding], causes: Mapping[str, str]
 ) -> WholePlan:
     """Refuse the findings that call for a restart but are only symptoms. ``causes`` maps their IDs to their causes."""
@@ -228,5 +235,5 @@ def _decline_symptom_restarts(
         if reported.id in causes and restarts_for(reported):
             # the ID of a finding begins with the code of its check
             cause_code, _, _ = causes[reported.id].partition("-")
-            whole_plan = decline_findings(whole_plan, [reported], f"its cause is {cause_code}. Repair that first")
+            whole_plan = refuse_findings(whole_plan, [reported], f"its cause is {cause_code}. Repair that first")
     return whole_plan

@@ -7,16 +7,16 @@ from contextlib import AsyncExitStack, asynccontextmanager
 
 from symphony_doctor.changes.access import RepairAccess
 from symphony_doctor.changes.footprints import node_at
-from symphony_doctor.changes.runner.step import ChangeStep, Setback, StepKey, StepResult, Undoing
-from symphony_doctor.changes.session import Change
+from symphony_doctor.changes.runner.step import ChangeStep, ChecklistLine, RollbackLine, Setback, StepKey
+from symphony_doctor.changes.session import ConfirmedChange
 from symphony_doctor.derivation.node_files import compose_files
 from symphony_doctor.engine.load import load_actions
 from symphony_doctor.engine.providers import BUILT_IN_ACTIONS, Provider
 from symphony_doctor.model.action import PROCEDURE, Action, RepairRefused
 from symphony_doctor.model.finding import Risk
-from symphony_doctor.model.plan import Outcome, Permit, Plan, PlannedStep, Verdict
+from symphony_doctor.model.plan import Permit, PlannedStep, RepairPlan, StepOutcome, StepVerdict
 from symphony_doctor.repairs.batching import batches
-from symphony_doctor.repairs.executor import Executor, Undone
+from symphony_doctor.repairs.executor import Executor, UndoResult
 from symphony_doctor.repairs.history import history
 from symphony_doctor.reports._words import ascii_only
 from symphony_doctor.workflows.fix.adoption import restore_for_fix
@@ -35,7 +35,7 @@ def all_actions(providers: Iterable[Provider], notify: Callable[[str], None]) ->
     return loaded.actions
 
 
-def executor_of(change: Change, access: RepairAccess, actions: Mapping[str, Action]) -> Executor:
+def executor_of(change: ConfirmedChange, access: RepairAccess, actions: Mapping[str, Action]) -> Executor:
     """Return the executor of plans and undos. It runs every check, whichever were selected."""
     return Executor(
         change=change,
@@ -62,15 +62,15 @@ def foreseen_key(finding_id: str) -> StepKey:
 class Repairs:
     """The repairs of one plan, with their outcomes so far."""
 
-    def __init__(self, plan: Plan, executor: Executor, permits: frozenset[Permit] = frozenset()) -> None:
+    def __init__(self, plan: RepairPlan, executor: Executor, permits: frozenset[Permit] = frozenset()) -> None:
         """Prepare the repairs of a confirmed ``plan``, which may use some ``permits``."""
         self.executor = executor
-        self.outcome_by_id: dict[str, Outcome] = {}
+        self.outcome_by_id: dict[str, StepOutcome] = {}
         self._plan = plan
         self._permits = permits
 
     @property
-    def outcomes(self) -> tuple[Outcome, ...]:
+    def outcomes(self) -> tuple[StepOutcome, ...]:
         """Return the outcomes in the order of the plan. The steps after one that has done harm have none."""
         return tuple(self.outcome_by_id[planned.id] for planned in self._plan.steps if planned.id in self.outcome_by_id)
 
@@ -79,7 +79,7 @@ class Repairs:
         self.executor.record_plan(self._plan)
         for batch in batches(self._plan.steps, self.executor.actions):
             yield ApplyRepairs(batch, self)
-            if any(outcome.verdict in {Verdict.WORSE, Verdict.ROLLED_BACK} for outcome in self.outcomes):
+            if any(outcome.verdict in {StepVerdict.WORSE, StepVerdict.ROLLED_BACK} for outcome in self.outcomes):
                 break
         if edits := partial_edits(self.outcomes, self.executor.actions):
             yield UndoPartialEdits([edit.planned for edit in edits], self)
@@ -98,7 +98,7 @@ class Repairs:
             with session.using(options=with_permits(session.options, self._permits)):
                 yield
 
-    async def undo(self, steps: Sequence[PlannedStep], reason: str) -> list[tuple[Outcome, Undone]]:
+    async def undo(self, steps: Sequence[PlannedStep], reason: str) -> list[tuple[StepOutcome, UndoResult]]:
         """Undo some applied steps, the last one first. Return the new outcome of each with the result of its undo."""
         planned_by_id = {planned.id: planned for planned in steps}
         journal = self.executor.session.journal
@@ -111,9 +111,9 @@ class Repairs:
                 try:
                     (undone,) = await self.executor.undo([(past.last, past.before)])
                 except RepairRefused as error:
-                    undone = Undone(past.last.step, f"{past.last.step} was not undone: {error}", has_failed=True)
-                verdict = Verdict.FAILED if undone.has_failed else Verdict.ROLLED_BACK
-                outcome = Outcome(planned_by_id[undone.step], verdict, f"{reason}; {undone.message}")
+                    undone = UndoResult(past.last.step, f"{past.last.step} was not undone: {error}", has_failed=True)
+                verdict = StepVerdict.FAILED if undone.has_failed else StepVerdict.ROLLED_BACK
+                outcome = StepOutcome(planned_by_id[undone.step], verdict, f"{reason}; {undone.message}")
                 self.outcome_by_id[undone.step] = outcome
                 results.append((outcome, undone))
         return results
@@ -149,7 +149,7 @@ class _RepairStep(ChangeStep):
 class ApplyRepairs(_RepairStep):
     """Repairs that share one login, and that one diagnosis verifies. Each is planned again right before."""
 
-    async def apply(self, change: Change) -> Sequence[StepResult]:
+    async def apply(self, change: ConfirmedChange) -> Sequence[ChecklistLine]:
         """Apply and verify the repairs. A failure of one is its outcome, and does not end the plan."""
         repairs = self._repairs
         async with repairs.access_to(self._batch):
@@ -159,7 +159,7 @@ class ApplyRepairs(_RepairStep):
             _leave_nodes_stopped(change, outcome)
         return [_result_of(outcomes[planned.id]) for planned in self._batch]
 
-    async def undo(self, change: Change, setback: Setback) -> Sequence[Undoing]:  # noqa: ARG002 - the executor has it
+    async def undo(self, change: ConfirmedChange, setback: Setback) -> Sequence[RollbackLine]:  # noqa: ARG002 - the executor has it
         """Undo the edits after which a node no longer serves, and the steps that have cost clients their writes."""
         actions = self._repairs.executor.actions
         outcomes = [self._repairs.outcome_by_id.get(planned.id) for planned in self._batch]
@@ -169,21 +169,21 @@ class ApplyRepairs(_RepairStep):
         undoings = []
         for outcome, undone in await self._repairs.undo(blamed, "clients could do less with it"):
             text = f"{undone.message}." if undone.has_failed else f"undone: {ascii_only(outcome.planned.step.title)}"
-            undoings.append(Undoing(text, edited_node(outcome.planned, actions) or "", undone.has_failed))
+            undoings.append(RollbackLine(text, edited_node(outcome.planned, actions) or "", undone.has_failed))
         return undoings
 
 
 class UndoPartialEdits(_RepairStep):
     """The undo of edits that work only together with another one, which was not made."""
 
-    async def apply(self, change: Change) -> Sequence[StepResult]:
+    async def apply(self, change: ConfirmedChange) -> Sequence[ChecklistLine]:
         """Undo the edits, and diagnose again."""
         undone = await self._repairs.undo(self._batch, "it works only together with a step that was not applied")
         await change.session.diagnose()
         return [_result_of(outcome) for outcome, _ in undone]
 
 
-def _is_to_blame(outcome: Outcome, actions: Mapping[str, Action], setback: Setback) -> bool:
+def _is_to_blame(outcome: StepOutcome, actions: Mapping[str, Action], setback: Setback) -> bool:
     """Tell whether a step has probably caused a setback, and its undo cannot lose data."""
     if not outcome.verdict.is_made:
         return False
@@ -193,16 +193,16 @@ def _is_to_blame(outcome: Outcome, actions: Mapping[str, Action], setback: Setba
     action = actions[step.action]
     # the undo of a scaling drops replicas, and that of a step which stops nodes replaces their stores
     has_safe_undo = action.undo is not None and not action.scales and not step.stops
-    return has_safe_undo and setback.has_lost_writes and outcome.verdict is Verdict.WORSE
+    return has_safe_undo and setback.has_lost_writes and outcome.verdict is StepVerdict.WORSE
 
 
-def _leave_nodes_stopped(change: Change, outcome: Outcome) -> None:
+def _leave_nodes_stopped(change: ConfirmedChange, outcome: StepOutcome) -> None:
     """Keep the runner from starting the nodes that a repair has left stopped on purpose.
 
     A procedure restores its nodes without the runner, because their files can be incomplete.
     """
     step = outcome.planned.step
-    if outcome.verdict is not Verdict.FIXED and step.action != PROCEDURE:
+    if outcome.verdict is not StepVerdict.FIXED and step.action != PROCEDURE:
         return
     for stopped in tuple(change.session.launches.stopped.values()):
         node = node_at(change.session.cluster, stopped.shell)
@@ -210,10 +210,10 @@ def _leave_nodes_stopped(change: Change, outcome: Outcome) -> None:
             change.leave_stopped(stopped.shell)
 
 
-def _result_of(outcome: Outcome) -> StepResult:
+def _result_of(outcome: StepOutcome) -> ChecklistLine:
     """Return the line for an outcome. The title of a routine success is enough, and `fix log` has the rest."""
     step = outcome.planned.step
-    is_expected = outcome.verdict in {Verdict.FIXED, Verdict.WRITTEN, Verdict.NOT_NEEDED}
+    is_expected = outcome.verdict in {StepVerdict.FIXED, StepVerdict.WRITTEN, StepVerdict.NOT_NEEDED}
     is_routine = step.risk is Risk.SAFE or step.action == PROCEDURE
     detail = "" if is_expected and is_routine else ascii_only(outcome.words)
-    return StepResult(keys_of(outcome.planned), ascii_only(step.title), outcome.verdict, detail)
+    return ChecklistLine(keys_of(outcome.planned), ascii_only(step.title), outcome.verdict, detail)

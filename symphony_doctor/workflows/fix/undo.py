@@ -22,9 +22,9 @@ from symphony_doctor.model.command import doctor_command
 from symphony_doctor.model.words import join_names
 from symphony_doctor.operations.shell import NodeFailed, shell_of
 from symphony_doctor.repairs.actions.procedure import left_stopped_by_undo
-from symphony_doctor.repairs.executor import Undone, step_of
+from symphony_doctor.repairs.executor import UndoResult, step_of
 from symphony_doctor.repairs.history import (
-    PastStep,
+    JournaledStep,
     choose_steps_to_undo,
     folders_of,
     history,
@@ -72,7 +72,9 @@ async def undo(
             results = await _undo_group(group, session, request_of, actions)
         except (RepairRefused, RepairFailed, RepairUncertain) as error:
             step_ids = [past.last.step for past in group]
-            results = [Undone(step_id, f"{step_id} was not undone: {error}", has_failed=True) for step_id in step_ids]
+            results = [
+                UndoResult(step_id, f"{step_id} was not undone: {error}", has_failed=True) for step_id in step_ids
+            ]
         _print_successes(session, results, names_steps=len(steps) > 1)
         failures += [result.message for result in results if result.has_failed]
 
@@ -88,15 +90,15 @@ async def undo(
         raise NotDoneError("\n".join(failures))
 
 
-def _print_successes(session: ChangeSession, results: Iterable[Undone], *, names_steps: bool) -> None:
+def _print_successes(session: ChangeSession, results: Iterable[UndoResult], *, names_steps: bool) -> None:
     """Print the message of each undo that succeeded. With ``names_steps``, each begins with the ID of its step."""
     for result in results:
         if not result.has_failed:
             prefix = f"{result.step}: " if names_steps else ""
-            session.dialogue.tell(f"{prefix}{result.message}")
+            session.dialogue.notify(f"{prefix}{result.message}")
 
 
-def _select_steps(session: ChangeSession, wanted: str | None, actions: Mapping[str, Action]) -> list[PastStep]:
+def _select_steps(session: ChangeSession, wanted: str | None, actions: Mapping[str, Action]) -> list[JournaledStep]:
     """Return the steps to undo, the last one first. Of a plan, report and omit the steps that have no undo."""
     irreversible = frozenset(name for name, action in actions.items() if action.undo is None)
     steps = choose_steps_to_undo(history(session.journal.entries()), wanted, irreversible)
@@ -110,7 +112,7 @@ def _select_steps(session: ChangeSession, wanted: str | None, actions: Mapping[s
     return [past for past in steps if past.last.action not in irreversible]
 
 
-def _confirm(dialogue: Dialogue, steps: Sequence[PastStep]) -> None:
+def _confirm(dialogue: Dialogue, steps: Sequence[JournaledStep]) -> None:
     """Ask whether to undo some steps, except with ``--yes``. Raise if the user declines, or cannot be asked."""
     if dialogue.yes:
         return
@@ -132,13 +134,13 @@ def _confirm(dialogue: Dialogue, steps: Sequence[PastStep]) -> None:
         raise click.Abort
 
 
-def _left_stopped(past: PastStep) -> list[str]:
+def _left_stopped(past: JournaledStep) -> list[str]:
     if past.last.action != PROCEDURE or past.before is None:
         return []
     return left_stopped_by_undo(step_of(past.last), past.before.before)
 
 
-def _group_key(past: PastStep, actions: Mapping[str, Action]) -> object:
+def _group_key(past: JournaledStep, actions: Mapping[str, Action]) -> object:
     """Return a key that is equal for the steps that can be undone together: scalings of one action and one account.
 
     Any other step gets its unique id, and so stays alone.
@@ -149,7 +151,7 @@ def _group_key(past: PastStep, actions: Mapping[str, Action]) -> object:
     return past.last.step
 
 
-def _blocks_earlier_steps(past: PastStep) -> bool:
+def _blocks_earlier_steps(past: JournaledStep) -> bool:
     """Tell whether the steps before this one must stay if its undo fails.
 
     That holds for changes of files and nodes, which can depend on each other. They are the steps without a NATS login
@@ -159,8 +161,11 @@ def _blocks_earlier_steps(past: PastStep) -> bool:
 
 
 async def _undo_group(
-    steps: Sequence[PastStep], session: ChangeSession, request_of: Callable[[], Request], actions: Mapping[str, Action]
-) -> list[Undone]:
+    steps: Sequence[JournaledStep],
+    session: ChangeSession,
+    request_of: Callable[[], Request],
+    actions: Mapping[str, Action],
+) -> list[UndoResult]:
     """Undo one step, or several that scaled streams of one account, and return the result of each.
 
     Files are restored from the journal alone. Any other undo needs the cluster, and ``request_of`` finds out how to
@@ -178,7 +183,7 @@ async def _undo_group(
 
 async def _restore_files(
     entries: Sequence[_UndoEntries], session: ChangeSession, actions: Mapping[str, Action]
-) -> list[Undone]:
+) -> list[UndoResult]:
     """Undo a change of files, under the locks of the folders that the journal names. No server is asked."""
     former_state = entries[0].before
     local_folders = folders_of(former_state)
@@ -200,7 +205,7 @@ async def _undo_in_cluster(
     session: ChangeSession,
     request_of: Callable[[], Request],
     actions: Mapping[str, Action],
-) -> list[Undone]:
+) -> list[UndoResult]:
     """Read the cluster that ``request_of`` finds, and undo steps that need its servers."""
     # in a thread, because ``request_of`` may search for other hosts with a separate event loop
     request = await asyncio.to_thread(request_of)
@@ -212,14 +217,14 @@ async def _undo_in_cluster(
     async with session.change("", nodes=()) as change:
         if is_key_step:
             message = await _undo_key_step(entry, session)
-            return [Undone(entry.step, message)]
+            return [UndoResult(entry.step, message)]
         return await executor_of(change, session.access, actions).undo(entries)
 
 
 async def _undo_key_step(entry: JournalEntry, session: ChangeSession) -> str:
     """Undo a journal step that has no ``Action``, and return a message on the result.
 
-    The step has restored keys of a key-value bucket, or added a permanent signing key to an account, or else added the
+    The step has restored keys of a key-value bucket, or added a lasting key to an account, or else added the
     signing key of ``--system-key`` to the system account.
     """
     if entry.action == key_writing.ACTION:

@@ -15,7 +15,7 @@ from symphony_doctor.errors import InputError
 from symphony_doctor.join.certificates import certificate_copies
 from symphony_doctor.join.directories import require_own_directories
 from symphony_doctor.join.plan import JoinPlan
-from symphony_doctor.join.stops import cannot_return, stranded
+from symphony_doctor.join.stops import refusals_of_next_start, servers_losing_quorum
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import repair_advice
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
@@ -24,7 +24,7 @@ from symphony_doctor.model.report import Report
 from symphony_doctor.model.words import join_names
 from symphony_doctor.sources.files.delegating_files import DelegatingFiles
 from symphony_doctor.sources.files.file_system import FileSystem, Kind
-from symphony_doctor.sources.files.links import Entry
+from symphony_doctor.sources.files.links import PathEntry
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.node_hosts import NodeHosts
 from symphony_doctor.sources.request import Request
@@ -57,7 +57,7 @@ class _PlannedFiles(DelegatingFiles):
     def read_key(self, path: Path, limit: int) -> bytes | None:
         return None if str(path) in self._planned else super().read_key(path, limit)
 
-    def entry(self, path: Path) -> Entry | None:
+    def entry(self, path: Path) -> PathEntry | None:
         return None if str(path) in self._planned else super().entry(path)
 
     def exists(self, path: Path | str) -> bool:
@@ -133,7 +133,7 @@ async def check_stops(
         planned = await _cluster_from_files(nodes, session, is_planned=True)
     # the members of a cluster that gets more nodes keep running
     stopping = [node.name for node in nodes if not (grows and node.is_member)]
-    if refusals := cannot_return(planned, stopping):
+    if refusals := refusals_of_next_start(planned, stopping):
         reasons = "; ".join(refusal.text for refusal in refusals)
         raise InputError(f"{reasons}. Nothing was changed. {repair_advice()}")
     await _check_other_clusters(nodes, session)
@@ -156,7 +156,7 @@ async def _check_other_clusters(nodes: Sequence[PlannedNode], session: ChangeSes
             uses_seeds=False,
         )
         other_cluster = await session.at(request).observe()
-        if peers := stranded(other_cluster, config, joining_configs):
+        if peers := servers_losing_quorum(other_cluster, config, joining_configs):
             raise InputError(
                 f"{node.name} is in another cluster with {join_names(peers)}, which would lose its quorum. "
                 "Nothing was changed. Remove the node from that cluster first, or stop that cluster"

@@ -15,7 +15,7 @@ from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.model.words import first_few, join_names
-from symphony_doctor.reports.timeouts import timeout_words
+from symphony_doctor.reports.timeouts import timeout_text
 from symphony_doctor.workflows.check_selection import load_checks
 from symphony_doctor.workflows.join.restore import (
     result_lines,
@@ -37,7 +37,7 @@ def confirm_losses(losses: Sequence[NamedLoss], context: JoinContext) -> None:
         if not session.dialogue.agrees_to_loss(". ".join(texts), name):
             declined_names.append(name)
     if declined_names:
-        context.tell(confirmation_advice(declined_names))
+        context.notify(confirmation_advice(declined_names))
         raise Declined("Nothing was changed")
     # a loss without an account is that of a node
     stream_keys = dict.fromkeys(loss.key for loss in losses if loss.account)
@@ -57,7 +57,7 @@ async def report_result(context: JoinContext, join: Join) -> int:
     is not restored.
     """
     record = context.record
-    context.tell("\n")
+    context.notify("\n")
     under_replicated = join.replication.limited
     for reason, stream_names in under_replicated.items():
         print_paragraph(context, f"Too few replicas for {first_few(stream_names, 3)}: {reason}.")
@@ -65,7 +65,7 @@ async def report_result(context: JoinContext, join: Join) -> int:
     for paragraph in _summary_paragraphs(context, join.replication.compared):
         print_paragraph(context, paragraph)
     if record.replaced:
-        context.tell("\n".join(machine_lines(context.nodes, record)))
+        context.notify("\n".join(machine_lines(context.nodes, record)))
 
     # waiting does not bring the replicas that the join has omitted
     wait_seconds = 0 if under_replicated else _HEALTH_WAIT_SECONDS
@@ -73,14 +73,14 @@ async def report_result(context: JoinContext, join: Join) -> int:
     if join.outdated:
         print_paragraph(context, f"The new routes of {join_names(join.outdated)} take effect with the next restart.")
         if not errors:
-            context.tell(f"{doctor_command('run')} shows how to restart safely.")
-    context.tell("\n".join(result_lines(record.lost_streams)))
+            context.notify(f"{doctor_command('run')} shows how to restart safely.")
+    context.notify("\n".join(result_lines(record.lost_streams)))
 
     are_streams_restored = all(stream.is_restored for stream in record.lost_streams)
     if errors or under_replicated or not are_streams_restored:
         return 1
     if not join.outdated:
-        context.tell(f"{timeout_words(context.session.report) or 'Healthy'}.")
+        context.notify(f"{timeout_text(context.session.report) or 'Healthy'}.")
     return 0
 
 
@@ -90,9 +90,9 @@ async def _report_remaining_errors(context: JoinContext, seconds: float) -> list
     await context.session.wait_for(lambda report: not _errors(report), seconds, all_checks)
     errors = _errors(context.session.report)
     for error in errors:
-        context.tell(f"{error.severity.name} {error.code} {error.finding.title}")
+        context.notify(f"{error.severity.name} {error.code} {error.finding.title}")
     if errors:
-        context.tell(f"{doctor_command('run')} explains each finding.")
+        context.notify(f"{doctor_command('run')} explains each finding.")
     return errors
 
 
@@ -144,4 +144,4 @@ def _cluster_summary(context: JoinContext, streams: Collection[StreamRecord]) ->
 
 def print_paragraph(context: JoinContext, paragraph: str) -> None:
     """Print a text in wrapped lines."""
-    context.tell("\n".join(wrapped(paragraph)))
+    context.notify("\n".join(wrapped(paragraph)))

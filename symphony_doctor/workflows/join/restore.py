@@ -7,7 +7,7 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from symphony_doctor.backup.restore.plan import Selection
+from symphony_doctor.backup.restore.plan import RestoreSelection
 from symphony_doctor.changes.session import ChangeSession
 from symphony_doctor.errors import DoctorError
 from symphony_doctor.join.context import JoinContext
@@ -95,7 +95,7 @@ async def restore_streams(context: JoinContext) -> None:
             try:
                 is_restored = await _restore(stream, context.session, is_empty=is_empty)
             except DoctorError as error:
-                context.tell(f"Cannot restore {stream.name}: {error}")
+                context.notify(f"Cannot restore {stream.name}: {error}")
             else:
                 record.lost_streams[index] = replace(stream, is_restored=is_restored)
                 context.save()
@@ -121,7 +121,7 @@ async def _restore(stream: LostStream, join_session: ChangeSession, *, is_empty:
     have written to it since, or if its full restore fails.
     """
     backup = read_backup(Path(stream.backup))
-    selection = Selection((stream.account,), (stream.name,))
+    selection = RestoreSelection((stream.account,), (stream.name,))
     # the join's confirmation of the loss must not let the restore replace messages that are newer than the loss
     options = replace(join_session.options, yes=True, confirmed=frozenset(), typed=_restore_arguments(stream))
     session = join_session.at(options=options, dialogue=replace(join_session.dialogue, yes=True))

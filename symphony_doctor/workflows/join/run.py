@@ -17,14 +17,14 @@ from symphony_doctor.changes.dialogue import APPLY
 from symphony_doctor.changes.repair_access import system_user
 from symphony_doctor.changes.runner.checklist import Checklist
 from symphony_doctor.changes.runner.runner import PlanFailed, Runner
-from symphony_doctor.changes.session import Change, ChangeSession, Declined, Outdated
+from symphony_doctor.changes.session import ChangeSession, ClusterChanged, ConfirmedChange, Declined
 from symphony_doctor.changes.system_access import lacks_system_account
 from symphony_doctor.derivation.node_files import plan_nodes, read_nodes
 from symphony_doctor.errors import DoctorError, InputError, UsageError
 from symphony_doctor.join.context import JoinContext, JoinFailed, find_endpoint, require_tested
 from symphony_doctor.join.copies import require_room_to_continue
 from symphony_doctor.join.directories import require_own_directories
-from symphony_doctor.join.fence import fenced
+from symphony_doctor.join.fence import with_new_route_password
 from symphony_doctor.join.plan import JoinPlan, plan_join
 from symphony_doctor.join.record import VERSION, JoinRecord, Phase, RecordFile
 from symphony_doctor.join.replacement import Replacement
@@ -108,7 +108,7 @@ async def join(request: JoinRequest, session: ChangeSession) -> int:
     return await _begin(request, record, file, session)
 
 
-async def join_for_fix(change: Change, shells: Sequence[NodeShell]) -> str:
+async def join_for_fix(change: ConfirmedChange, shells: Sequence[NodeShell]) -> str:
     """Make a cluster of nodes that keeps the data of the first one, as a confirmed step of `fix`.
 
     The first node is the primary. If it is down, or must restart to load a signing key for the system account, stop the
@@ -148,7 +148,7 @@ async def join_for_fix(change: Change, shells: Sequence[NodeShell]) -> str:
 
 
 async def _isolate_primary(
-    change: Change, primary: NodeShell, others: Sequence[NodeShell], *, stops_primary: bool
+    change: ConfirmedChange, primary: NodeShell, others: Sequence[NodeShell], *, stops_primary: bool
 ) -> None:
     """Stop the other nodes so that the primary can start alone. With ``stops_primary``, stop the primary last.
 
@@ -216,7 +216,7 @@ async def _begin(request: JoinRequest, last: JoinRecord | None, file: RecordFile
         # an earlier confirmation does not cover these effects
         session.ask_again()
     context = JoinContext(plan.nodes, record, file, session)
-    context.tell("\n".join((*plan_lines(plan, join_id), *keys_lines(session, plan.accounts))))
+    context.notify("\n".join((*plan_lines(plan, join_id), *keys_lines(session, plan.accounts))))
     # a plan has no `state` of the primary's server if it was made from the files alone
     stops_nodes = plan.state is not None and request.mode is not Mode.CONFIG_ONLY and not plan.is_complete
     await check_plan(plan, session, stops=stops_nodes)
@@ -224,10 +224,10 @@ async def _begin(request: JoinRequest, last: JoinRecord | None, file: RecordFile
         await _prepare_replacement(request, plan.replacement, context)
 
     async def verify_plan() -> None:
-        """Plan again, and record the newest state of the streams. Raises ``Outdated`` if the plan differs."""
+        """Plan again, and record the newest state of the streams. Raises ``ClusterChanged`` if the plan differs."""
         new_plan = await plan_join(request.shells, request.addresses, session, replaced, join_id)
         if difference := plan.difference(new_plan):
-            raise Outdated(difference)
+            raise ClusterChanged(difference)
         record.streams = new_plan.streams
         record.server_version = new_plan.state.version if new_plan.state else ""
         # the mirrors in memory that need no backup, because their origins refill them
@@ -248,7 +248,7 @@ async def _begin(request: JoinRequest, last: JoinRecord | None, file: RecordFile
 
 async def _finish_dry_run(plan: JoinPlan, context: JoinContext, *, stops_nodes: bool) -> int:
     """Print the planned files. Return the exit status: 1 if a join that stops nodes lacks access or confirmations."""
-    context.tell("\n".join((*file_lines(plan), "", "Nothing was changed.")))
+    context.notify("\n".join((*file_lines(plan), "", "Nothing was changed.")))
     if stops_nodes and await _lacks_options(plan, context):
         return 1
     return 0
@@ -291,7 +291,7 @@ async def _confirm_and_join(
             # test the login to each account; that can take minutes, so the stops are checked afterwards
             await context.enter_accounts(check_stops_again)
         context.complete(Phase.RECORDED)
-        return await _carry_out(context)
+        return await _execute(context)
 
 
 async def _prepare_replacement(request: JoinRequest, replacement: Replacement, context: JoinContext) -> None:
@@ -304,7 +304,7 @@ async def _prepare_replacement(request: JoinRequest, replacement: Replacement, c
     if replacement.lost_streams:
         directories = (*request.backups, *saved_directories(context.session))
         record.lost_streams = list(await with_backups(replacement.lost_streams, directories, context.session))
-    context.tell("\n".join(restore_lines(record.lost_streams)))
+    context.notify("\n".join(restore_lines(record.lost_streams)))
 
 
 async def _lacks_options(plan: JoinPlan, context: JoinContext) -> bool:
@@ -319,7 +319,7 @@ async def _lacks_options(plan: JoinPlan, context: JoinContext) -> bool:
         missing_options = _missing_key_options(session, plan.replacement.key_node, plan.accounts)
         missing_options += _explain_unconfirmed_losses(plan, context)
         if missing_options:
-            context.tell(offer(session, missing_options, without="--dry-run", purpose="apply this plan"))
+            context.notify(offer(session, missing_options, without="--dry-run", purpose="apply this plan"))
             return True
     # without a user of the system account, the accounts cannot be checked yet
     if session.request.credentials is None:
@@ -345,7 +345,7 @@ def _explain_unconfirmed_losses(plan: JoinPlan, context: JoinContext) -> list[st
     confirmed_names = context.session.options.confirmed
     unconfirmed_names = dict.fromkeys(loss.name for loss in plan.losses if loss.name not in confirmed_names)
     if unconfirmed_names:
-        context.tell(confirmation_advice(unconfirmed_names))
+        context.notify(confirmation_advice(unconfirmed_names))
     return [f"--yes-destructive={name}" for name in unconfirmed_names]
 
 
@@ -355,13 +355,13 @@ async def _resume(request: JoinRequest, record: JoinRecord, file: RecordFile, se
     options_before = session.options
     context = await _recorded_context(request, record, file, session)
     context.confirmed = session.options.confirmed
-    context.tell(f"Continuing the join at: {record.phase}")
+    context.notify(f"Continuing the join at: {record.phase}")
 
     # only temporary keys, which `_recorded_context` may have added to the options, need a new confirmation
     has_proposed_keys = session.options is not options_before
     question = "Continue?" if has_proposed_keys else ""
     async with context.change(question, partial(_verify_resumed_join, context)), context.all_directories():
-        return await _carry_out(context)
+        return await _execute(context)
 
 
 def _require_resumable(request: JoinRequest, record: JoinRecord) -> None:
@@ -407,13 +407,13 @@ async def _recorded_context(
     """Rebuild the context of a recorded join from the nodes' files. Propose temporary keys if a person can agree."""
     if session.dialogue.can_ask and not session.options.temporary_keys:
         propose_keys(session)
-        session.dialogue.tell("Accounts without credentials get a temporary signing key, which is removed again.")
-        session.dialogue.tell("That drops the open replies of services that they export.")
+        session.dialogue.notify("Accounts without credentials get a temporary signing key, which is removed again.")
+        session.dialogue.notify("That drops the open replies of services that they export.")
     files = await read_nodes(request.shells, request.addresses)
     had_lost_quorum = record.inherits
     if had_lost_quorum:
         # the new nodes take the names of the lost ones, so a new route password keeps the lost machines out
-        nodes = fenced(plan_nodes(files, inherited=record.replaced), record.mark)
+        nodes = with_new_route_password(plan_nodes(files, inherited=record.replaced), record.mark)
     else:
         nodes = plan_nodes(files, members=frozenset(record.members), former=frozenset(record.replaced))
     return JoinContext(nodes, record, file, session)
@@ -426,9 +426,9 @@ async def _finish_already_joined(context: JoinContext, *, removes_keys: bool) ->
     """
     done = "These nodes are one cluster already, and all streams have their replicas."
     if not removes_keys or not await has_leftover_keys(context):
-        context.tell(f"{done} Nothing was changed.")
+        context.notify(f"{done} Nothing was changed.")
         return
-    context.tell(f"{done} Removing the temporary signing keys of the last join.")
+    context.notify(f"{done} Removing the temporary signing keys of the last join.")
     async with context.change(question=""), context.system() as system:
         context.save()
         await context.remove_keys(system, len(context.nodes))
@@ -448,13 +448,13 @@ async def _is_blocked(context: JoinContext) -> bool:
     )
     would_keys_help = not context.session.options.temporary_keys and accounts_needing_keys(context.session, blocked)
     if would_keys_help:
-        context.tell(offer(context.session, ["--temporary-keys"]))
+        context.notify(offer(context.session, ["--temporary-keys"]))
     else:
-        context.tell("Use --repair-creds FILE for each.")
+        context.notify("Use --repair-creds FILE for each.")
     return True
 
 
-async def _carry_out(context: JoinContext) -> int:
+async def _execute(context: JoinContext) -> int:
     """Run the remaining steps of a confirmed join, and return the exit status. Raises ``JoinFailed``."""
     session = context.session
     join = Join(context)
@@ -472,7 +472,7 @@ async def _carry_out(context: JoinContext) -> int:
         message = ". ".join(filter(None, (cause, undo_outcome)))
         raise JoinFailed("\n".join(filter(None, (message, failure.way_back.text)))) from None
     except asyncio.CancelledError:
-        context.tell(resume_advice(context.record))
+        context.notify(resume_advice(context.record))
         raise
     return await report_result(context, join)
 
@@ -481,7 +481,7 @@ async def _write_config_only(context: JoinContext) -> None:
     """Write the new files without any stop or start. Warn if a start would delete the primary's streams."""
     context.save()
     await Join(context).write_files()
-    context.tell("\n")
+    context.notify("\n")
     is_in_working_cluster = context.record.grows
     if not is_in_working_cluster and await stored_streams(context.primary.before):
         print_paragraph(
@@ -491,7 +491,7 @@ async def _write_config_only(context: JoinContext) -> None:
             "Run the same command without --config-only to keep them.",
         )
     else:
-        context.tell("The configuration is written. Start the new nodes one at a time.")
+        context.notify("The configuration is written. Start the new nodes one at a time.")
 
 
 async def _undo(request: JoinRequest, record: JoinRecord | None, file: RecordFile, session: ChangeSession) -> int:

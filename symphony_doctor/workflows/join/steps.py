@@ -5,8 +5,8 @@ from __future__ import annotations
 from abc import abstractmethod
 from collections.abc import Sequence
 
-from symphony_doctor.changes.runner.step import ChangeStep, Setback, StepKey, Undoing
-from symphony_doctor.changes.session import Change
+from symphony_doctor.changes.runner.step import ChangeStep, RollbackLine, Setback, StepKey
+from symphony_doctor.changes.session import ConfirmedChange
 from symphony_doctor.join.record import Phase
 from symphony_doctor.join.steps import Join
 from symphony_doctor.join.text import step_titles
@@ -29,7 +29,7 @@ class JoinStep(ChangeStep):
         """Return the identity of the step."""
         return (("join", self.title),)
 
-    async def apply(self, change: Change) -> None:  # noqa: ARG002 - the join has it
+    async def apply(self, change: ConfirmedChange) -> None:  # noqa: ARG002 - the join has it
         """Run the step."""
         await self._run()
         self._has_ended = True
@@ -37,7 +37,7 @@ class JoinStep(ChangeStep):
     @abstractmethod
     async def _run(self) -> None: ...
 
-    async def undo(self, change: Change, setback: Setback) -> Sequence[Undoing]:  # noqa: ARG002 - the join decides
+    async def undo(self, change: ConfirmedChange, setback: Setback) -> Sequence[RollbackLine]:  # noqa: ARG002 - the join decides
         """Undo the join if this step has failed, and keep those nodes stopped whose files may be half written."""
         if self._has_ended:
             return ()
@@ -55,7 +55,7 @@ class JoinStep(ChangeStep):
 class SetUpNodes(JoinStep):
     """The files and the first data of the nodes."""
 
-    async def is_done(self, change: Change) -> bool:  # noqa: ARG002 - the record shows it
+    async def is_done(self, change: ConfirmedChange) -> bool:  # noqa: ARG002 - the record shows it
         """Tell whether all files are written."""
         return not self._join.is_before_start and self._join.record.phase is not Phase.PREPARED
 

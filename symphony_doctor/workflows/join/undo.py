@@ -4,23 +4,23 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from symphony_doctor.changes.session import Outdated
+from symphony_doctor.changes.session import ClusterChanged
 from symphony_doctor.derivation.node_files import NATS, PlannedNode, read_nodes
 from symphony_doctor.errors import DoctorError, UsageError
 from symphony_doctor.join.context import JoinContext, request_for, require_tested
-from symphony_doctor.join.memory import NamedLoss, refilled
+from symphony_doctor.join.memory import NamedLoss, refillable_mirrors
 from symphony_doctor.join.record import REVERSIBLE, JoinRecord, Phase
 from symphony_doctor.join.steps import Join
 from symphony_doctor.join.stored_streams import orphan_warning
 from symphony_doctor.join.text import loss_lines
 from symphony_doctor.join.undo import (
     REMOVAL,
-    leave,
+    finish_undo_on_primary,
     losses_of_undo,
-    release,
+    remove_added_nodes,
     stop_clustered_primary,
     stop_unused_nodes,
-    withdraw,
+    withdraw_to_primary,
 )
 from symphony_doctor.legacy.joins import restore_sealed_streams
 from symphony_doctor.model.command import with_doctor_commands
@@ -43,7 +43,7 @@ async def confirm_and_undo(context: JoinContext) -> None:
     losses = []
     if not is_config_only:
         losses = await _prepare_undo(context)
-    context.tell("\n".join(loss_lines(losses)))
+    context.notify("\n".join(loss_lines(losses)))
     # in the `REVERSIBLE` phases, no stream is on another node, so none must be moved back
     if record.phase in REVERSIBLE:
         question = f"Restore the old configuration of {len(context.nodes)} nodes?"
@@ -57,12 +57,12 @@ async def confirm_and_undo(context: JoinContext) -> None:
     confirm_losses(losses, context)
 
     async def verify_plan() -> None:
-        """Plan again, and raise ``Outdated`` for a loss that was not confirmed."""
+        """Plan again, and raise ``ClusterChanged`` for a loss that was not confirmed."""
         if is_config_only:
             return
         for loss in await _prepare_undo(context):
             if loss.key not in record.confirmed:
-                raise Outdated(loss.text)
+                raise ClusterChanged(loss.text)
 
     async with context.change(question, verify_plan):
         await _apply_undo(context, is_config_only=is_config_only)
@@ -78,12 +78,12 @@ async def undo_after_failure(context: JoinContext) -> str:
     try:
         # true if the other nodes have no data that the primary lacks; they are stopped then
         if await stop_unused_nodes(context):
-            context.tell("The join failed. Restoring the old configuration")
+            context.notify("The join failed. Restoring the old configuration")
             await _restore_files(context, restarts=True)
             losses = "".join(f". {loss}" for loss in record.lost[:MAX_LOSSES_SHOWN])
             return f"The join was undone, and {context.primary.name} runs as before{losses}"
     except DoctorError as error:
-        context.tell(f"Cannot restore the old configuration: {error}")
+        context.notify(f"Cannot restore the old configuration: {error}")
     return resume_advice(record)
 
 
@@ -166,7 +166,7 @@ async def _observe_nodes_with_data(context: JoinContext, nodes: Sequence[Planned
     session = context.session
     session.read_from(request_for(session.request, nodes))
     cluster = await session.observe()
-    context.record.refilled = refilled(cluster)
+    context.record.refilled = refillable_mirrors(cluster)
 
 
 async def _needs_system_account(context: JoinContext) -> bool:
@@ -187,7 +187,7 @@ async def has_leftover_keys(context: JoinContext) -> bool:
     """Tell whether the join record or the journal lists temporary signing keys that are still to be removed."""
     if context.record.keys:
         return True
-    return bool(await context.left_keys())
+    return bool(await context.unremoved_keys())
 
 
 async def _require_unstarted(context: JoinContext) -> None:
@@ -218,7 +218,7 @@ async def _remove_new_nodes(context: JoinContext) -> None:
     """Stop the nodes that the join has added. In a new cluster, first move their data to the primary if needed."""
     if context.record.grows:
         # the join extended a cluster, so the new nodes must leave its meta group too
-        await release(context)
+        await remove_added_nodes(context)
         return
     are_stopped = await stop_unused_nodes(context)
     if not are_stopped:
@@ -226,7 +226,7 @@ async def _remove_new_nodes(context: JoinContext) -> None:
         join = Join(context)
         await join.set_up()
         await join.start()
-        await withdraw(context)
+        await withdraw_to_primary(context)
 
 
 async def _restore_files(context: JoinContext, *, restarts: bool) -> None:
@@ -244,21 +244,21 @@ async def _restore_files(context: JoinContext, *, restarts: bool) -> None:
     for backup in reversed(record.kept):
         shell = context.nodes[backup.node].shell
         await put_back(shell, backup.path, backup.kept, is_new=backup.is_new)
-        context.tell(f"{shell.name}: {backup.path}")
+        context.notify(f"{shell.name}: {backup.path}")
     # the old configuration decides about the warning at the end
     (restored_files,) = await read_nodes((primary,), {})
     if restarts:
         await context.start((context.primary,))
         if context.session.request.credentials is not None:
             # restore the streams in memory, compare all streams, and remove temporary signing keys
-            await leave(context)
+            await finish_undo_on_primary(context)
     record.kept.clear()
     context.complete(Phase.COMPLETE)
 
     if not restarts:
-        context.tell("The old configuration is restored.")
+        context.notify("The old configuration is restored.")
         return
-    context.tell(f"The old configuration is restored. Only {primary.name} was started.")
+    context.notify(f"The old configuration is restored. Only {primary.name} was started.")
     if restored_files.config is not None and restored_files.config.cluster is not None:
         print_paragraph(
             context,

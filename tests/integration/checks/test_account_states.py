@@ -16,7 +16,7 @@ import pytest
 from msgspec.structs import replace
 
 from symphony_doctor.formats.nats import jwt_make
-from symphony_doctor.formats.nats.nkey import Kind, create_seed, public_of_seed
+from symphony_doctor.formats.nats.nkey import NkeyKind, create_seed, public_of_seed
 from symphony_doctor.lab import buckets, control, layout
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.lab.errors import LabError
@@ -211,7 +211,7 @@ def test_ac009_fault_a_new_signing_key_is_unknown_to_one_node(start: Callable[..
     """The operator JWT with the new key was copied to two nodes: the third one refuses what the key signed."""
     lab = start(nodes=3)
     identity = lab.keys.identity
-    seed = create_seed(Kind.OPERATOR)
+    seed = create_seed(NkeyKind.OPERATOR)
     claims = jwt_make.operator_claims(
         public_of_seed(identity.operator_seed),
         "operator",

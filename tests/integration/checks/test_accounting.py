@@ -21,8 +21,8 @@ from msgspec.structs import replace
 from nats.aio.client import Client
 from nats.aio.msg import Msg
 
-from symphony_doctor.jetstream.client import JetStream
-from symphony_doctor.jetstream.requests import REQUESTS, Target
+from symphony_doctor.jetstream.client import JetStreamClient
+from symphony_doctor.jetstream.requests import REQUESTS, RequestTarget
 from symphony_doctor.lab import buckets, control
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.model.action import RepairRefused
@@ -645,8 +645,10 @@ async def test_fix_a_limit_is_raised_only_by_choice_and_lowered_only_without_a_l
     assert await alice.config("STREAM.INFO.FULL") == before
 
 
-def target(alice: Tenant, stream: str, consumer: str = "", began: Callable[[Any], None] = lambda _: None) -> Target:
-    return Target(JetStream(alice.client), stream, consumer, {}, began, lambda: alice.directory / "backup")
+def target(
+    alice: Tenant, stream: str, consumer: str = "", began: Callable[[Any], None] = lambda _: None
+) -> RequestTarget:
+    return RequestTarget(JetStreamClient(alice.client), stream, consumer, {}, began, lambda: alice.directory / "backup")
 
 
 @on_cluster

@@ -15,7 +15,7 @@ from typing import Any
 from msgspec import Struct
 
 from symphony_doctor.api import EDITOR, Cluster, Command, Remedy
-from symphony_doctor.model.report import Status
+from symphony_doctor.model.report import CheckStatus
 from symphony_doctor.scripts import printed_script
 from symphony_doctor.testing import installed_checks, judge
 from tests.support.broken_clusters import Broken, broken_clusters
@@ -120,7 +120,7 @@ class Texts:
 
 def remedies_of(code: str, cluster: Cluster) -> list[Remedy]:
     outcome = judge(code, cluster)
-    assert outcome.result.status is not Status.CRASHED, outcome.result.reason
+    assert outcome.result.status is not CheckStatus.CRASHED, outcome.result.reason
     return [remedy for found in outcome.findings for remedy in found.remedies if remedy.commands]
 
 

@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 
 import pytest
 from msgspec.structs import replace
-from symphony_doctor.checks.common.consumers import Reader
+from symphony_doctor.checks.common.consumers import ConsumerReading
 from symphony_doctor.checks.remedies import backups
 from symphony_doctor.checks.remedies.commands import nats, peer_removal, push_commands, report, rescue, show
 from symphony_doctor.checks.remedies.mirrors import accept_alike, purge_removed, set_ttl
@@ -35,7 +35,7 @@ from symphony_doctor.safety.node_store import StreamKey
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.request import Request
 from symphony_doctor.steps.nats_versions import keeping_settings
-from symphony_doctor.steps.render import Renderer
+from symphony_doctor.steps.render import RemedyRenderer
 from symphony_doctor.steps.stream_edit import edit_stream
 from symphony_doctor.testing import USER, healthy, installed_checks, stream_state
 from symphony_doctor.workflows.diagnose import diagnose_with_snapshot, new_secrets
@@ -141,7 +141,7 @@ def _of_accounting(cluster: Cluster, account: str) -> Iterator[Paste]:
     assert orders
     assert view
     assert copy
-    reader = Reader(
+    reader = ConsumerReading(
         "node1", consumer("led", None, "reader"), Delivery(0, filters=("led.*",)), orders, stream("led", 1, 5)
     )
     for remedy in deliver_again(having(), reader):
@@ -263,7 +263,7 @@ def test_commands_change_only_what_they_say(version: str, start: Callable[..., L
     (tmp_path / "nats").symlink_to(program)
     for at, paste in enumerate(pastes(cluster, account, lab.keys.identity.system.key, str(tmp_path / "store"))):
         commands = [each for each in paste.steps if isinstance(each, Nats)]
-        (block,) = blocks_of(Renderer(cluster).commands(paste.steps), in_order=True)
+        (block,) = blocks_of(RemedyRenderer(cluster).commands(paste.steps), in_order=True)
         script = "\n".join(block.lines).replace("LEADER", follower)
         (tmp_path / str(at)).mkdir()
         done = subprocess.run(

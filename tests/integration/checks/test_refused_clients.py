@@ -15,7 +15,7 @@ from nats.aio.client import Client
 from nats.errors import Error
 
 from symphony_doctor.formats.nats import jwt_make
-from symphony_doctor.formats.nats.nkey import Kind, create_seed, public_of_seed
+from symphony_doctor.formats.nats.nkey import NkeyKind, create_seed, public_of_seed
 from symphony_doctor.lab import control, layout
 from symphony_doctor.lab.cluster import Lab
 from tests.support.clients import ignore, until_closed
@@ -26,7 +26,7 @@ pytestmark = pytest.mark.cluster
 
 def credentials(account_seed: str, name: str, folder: Path, deny: Iterable[str] = (), **claims: int) -> str:
     """Write the credentials of a new user, and return where."""
-    seed = create_seed(Kind.USER)
+    seed = create_seed(NkeyKind.USER)
     user = {**jwt_make.user_claims(public_of_seed(seed), name, deny_publish=deny), **claims}
     file = folder / f"{name}.creds"
     file.write_text(jwt_make.credentials_file(jwt_make.encode(user, account_seed, issued_at=1), seed))
@@ -50,7 +50,7 @@ def test_sv010_fault_refused_clients(start: Callable[..., Lab], tmp_path: Path) 
     alice = lab.keys.users[0].seed
     files = (
         credentials(alice, "late", tmp_path, exp=int(time.time()) - 60),
-        credentials(create_seed(Kind.ACCOUNT), "stranger", tmp_path),
+        credentials(create_seed(NkeyKind.ACCOUNT), "stranger", tmp_path),
     )
 
     async def lose() -> None:

@@ -9,7 +9,7 @@ import nats.errors
 import pytest
 
 from symphony_doctor.formats.nats import jwt_make
-from symphony_doctor.formats.nats.nkey import Kind, create_seed, public_of_seed
+from symphony_doctor.formats.nats.nkey import NkeyKind, create_seed, public_of_seed
 from symphony_doctor.lab import buckets, control
 from symphony_doctor.lab.errors import LabError
 from symphony_doctor.lab.identity import create_user_account, credentials
@@ -68,7 +68,7 @@ def test_a_mirror_that_stalls_on_flow_control_needs_an_import(start):
 
 def test_the_jwt_of_an_account_whose_clients_are_refused_is_not_moved_aside(start):
     lab = start(nodes=1, user_accounts=0)
-    push(lab, create_user_account(lab.keys.identity, "billing"), signer=create_seed(Kind.OPERATOR))
+    push(lab, create_user_account(lab.keys.identity, "billing"), signer=create_seed(NkeyKind.OPERATOR))
     assert remedies(lab, "AC003")[0].endswith("If: the account is no longer needed")
     with pytest.raises((LabError, nats.errors.Error), match="Authorization"):
         create(lab, "billing", "ANY")
@@ -77,7 +77,7 @@ def test_the_jwt_of_an_account_whose_clients_are_refused_is_not_moved_aside(star
 
 def test_why_names_an_invalid_subject_and_an_old_server_does_not_discredit_the_system_account(start):
     lab = start(nodes=1, user_accounts=1, server=server_of("2.10.25"))
-    seed = create_seed(Kind.USER)
+    seed = create_seed(NkeyKind.USER)
     claims = jwt_make.user_claims(public_of_seed(seed), "cacher")
     claims["nats"]["pub"] = {"allow": ["$KV.cache.>", ".API.STREAM.INFO.*"]}
     path = lab.root / "cacher.creds"

@@ -144,7 +144,7 @@ def test_a_revocation_during_a_backup_stays_in_force(options, drops_key, start, 
     lab = start(nodes=1, user_accounts=1)
     directory = tmp_path / "backups"
     save_stream = saving.save_stream
-    user = nkey.public_of_seed(next(iter(nkey.seeds_of(lab.credentials_of("alice").read_text(), nkey.Kind.USER))))
+    user = nkey.public_of_seed(next(iter(nkey.seeds_of(lab.credentials_of("alice").read_text(), nkey.NkeyKind.USER))))
     revoked = {}
 
     async def revoking(client, account, name, *more):
@@ -173,7 +173,7 @@ def test_a_saved_jwt_that_only_seems_newer_undoes_no_revocation(start, tmp_path)
     lab = start(nodes=1, user_accounts=1)
     directory = tmp_path / "backups"
     claims = claims_of(decode(lab.keys.users[0].jwt))
-    user = nkey.public_of_seed(nkey.create_seed(nkey.Kind.USER))
+    user = nkey.public_of_seed(nkey.create_seed(nkey.NkeyKind.USER))
 
     async def push(ahead):
         jwt = jwt_make.encode(claims, lab.keys.identity.operator_signing_seed, issued_at=int(time.time()) + ahead)

@@ -12,10 +12,10 @@ from msgspec.structs import replace
 from symphony_doctor.backup import stream_copy
 from symphony_doctor.backup.live_stream import read_stream
 from symphony_doctor.backup.stream_copy import save_stream
-from symphony_doctor.jetstream.client import JetStream, until
+from symphony_doctor.jetstream.client import JetStreamClient, until
 from symphony_doctor.jetstream.closing import for_restore
 from symphony_doctor.jetstream.errors import Code, RequestFailed
-from symphony_doctor.jetstream.snapshots import Head, snapshot, upload
+from symphony_doctor.jetstream.snapshots import SnapshotHeader, snapshot, upload
 from symphony_doctor.lab import buckets
 from symphony_doctor.sources.backups import open_backup
 from tests.support.backups import PATIENCE, ask, backup, reissue
@@ -53,7 +53,7 @@ async def restart_all(lab):
 
 
 async def wait_for_leader(client, stream, name):
-    assert await until(lambda: JetStream(client).find_consumer(stream, name), PATIENCE)
+    assert await until(lambda: JetStreamClient(client).find_consumer(stream, name), PATIENCE)
 
 
 @pytest.mark.parametrize(("version", "kill"), [(NEWEST, False), (NEWEST, True), (OLDEST, False)])
@@ -84,7 +84,7 @@ def test_consumers_on_a_dead_node_keep_no_message_out(version, kill, start, tmp_
             await ask(client, "STREAM.NAMES")
             await asyncio.gather(*(wait_for_leader(client, each, "alive") for each in streams))
             before = await contents(client)
-            assert (await save_stream(JetStream(client), "A", "plain", tmp_path, "copy")).messages == 10
+            assert (await save_stream(JetStreamClient(client), "A", "plain", tmp_path, "copy")).messages == 10
         report = (await backup(lab, "save", tmp_path / "backups", *KEYS, "--json")).report
         assert {each["stream"] for each in report["missing"]} == {"plain"}, report
         await lab.start_node("node3")
@@ -113,7 +113,7 @@ def test_queues_keep_the_messages_of_a_silent_consumer(start, tmp_path, monkeypa
     monkeypatch.setattr(stream_copy, "snapshot", failing)
 
     async def save_and_load(raw, name):
-        client = JetStream(raw)
+        client = JetStreamClient(raw)
         await client.create_stream({"name": name, "subjects": [f"{name}.*"], "retention": name, "num_replicas": 3})
         for at, each in enumerate(("alive", "silent")):
             config = {"durable_name": each, "ack_policy": "explicit", "filter_subject": f"{name}.{at}"}
@@ -126,7 +126,7 @@ def test_queues_keep_the_messages_of_a_silent_consumer(start, tmp_path, monkeypa
         saved = await save_stream(client, "A", name, tmp_path, name, live)
         await client.delete_stream(name)
         with (tmp_path / saved.archive.path).open("rb") as file:
-            await upload(client, Head(**json.loads((tmp_path / saved.meta.path).read_text())), file)
+            await upload(client, SnapshotHeader(**json.loads((tmp_path / saved.meta.path).read_text())), file)
 
     async def scenario():
         async with lab.client("alice") as client:

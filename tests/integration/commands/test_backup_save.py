@@ -19,8 +19,8 @@ from nats.aio.client import Client
 from symphony_doctor.backup.identity import decrypt_identity
 from symphony_doctor.backup.memory_streams import replay
 from symphony_doctor.backup.stream_copy import save_stream
-from symphony_doctor.formats.backup_manifest import Manifest
-from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.formats.backup_manifest import BackupManifest
+from symphony_doctor.jetstream.client import JetStreamClient
 from symphony_doctor.jetstream.closing import for_restore
 from symphony_doctor.lab import buckets
 from symphony_doctor.lab.cluster import Lab
@@ -196,7 +196,7 @@ def test_the_nats_command_line_restores_a_stream(version: str, start: Callable[.
 
 
 def _alone(folder: Path, saved: Any) -> Backup:
-    return Backup(folder, Manifest(started_at=datetime.now(UTC), finished_at=datetime.now(UTC), streams=(saved,)))
+    return Backup(folder, BackupManifest(started_at=datetime.now(UTC), finished_at=datetime.now(UTC), streams=(saved,)))
 
 
 def test_a_key_that_is_overwritten_during_the_snapshot_is_kept(start: Callable[..., Lab], tmp_path: Path) -> None:
@@ -217,7 +217,7 @@ def test_a_key_that_is_overwritten_during_the_snapshot_is_kept(start: Callable[.
                 tasks.append(asyncio.ensure_future(client.publish(f"$KV.big.k{count - 1}", b"new")))
 
         tasks: list[asyncio.Future[None]] = []
-        saved = await save_stream(JetStream(client), "A", "KV_big", tmp_path, "big", advance=overwrite)
+        saved = await save_stream(JetStreamClient(client), "A", "KV_big", tmp_path, "big", advance=overwrite)
         assert (saved.fingerprint, saved.last_seq) == ("", count + 1)
         await ask(client, "STREAM.DELETE.KV_big")
         await restore_archive(client, _alone(tmp_path, saved), saved)
@@ -236,12 +236,12 @@ def test_memory_streams_of_an_old_server_are_read_and_replayed(start: Callable[.
         for sequence in (4, 7):
             await ask(client, "STREAM.MSG.DELETE.jobs", {"seq": sequence})
         before = await reading.messages(client, "jobs")
-        saved = await save_stream(JetStream(client), "A", "jobs", tmp_path, "jobs")
+        saved = await save_stream(JetStreamClient(client), "A", "jobs", tmp_path, "jobs")
         assert (saved.method, saved.consumers[0].pending, bool(saved.fingerprint)) == ("messages", 2, True)
         await ask(client, "STREAM.DELETE.jobs")
         subscriber = await client.subscribe("jobs.>")
         with (tmp_path / saved.files[1].path).open("rb") as archive:
-            await replay(JetStream(client), saved.config, archive)
+            await replay(JetStreamClient(client), saved.config, archive)
         info = await ask(client, "STREAM.UPDATE.jobs", saved.config)
         assert (info["config"], info["state"]["last_seq"], subscriber.pending_msgs) == (saved.config, 7, 0)
         after = await reading.messages(client, "jobs")

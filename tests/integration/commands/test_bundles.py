@@ -236,7 +236,7 @@ def test_a_log_that_repeats_a_secret_of_the_configuration_is_masked(origin: Path
 def test_a_log_and_a_stream_that_spell_secrets_otherwise_are_masked(origin: Path, tmp_path: Path) -> None:
     secret = "p@ss w/rd&7!x-and-more"
     node = with_client_secret(origin, tmp_path, secret)
-    seed = nkey.seeds_of((node / "symphony.config").read_text(), nkey.Kind.OPERATOR)[0].lower()
+    seed = nkey.seeds_of((node / "symphony.config").read_text(), nkey.NkeyKind.OPERATOR)[0].lower()
     spelt = [
         secret.encode().hex(),
         base64.b64encode(secret.encode()).decode(),

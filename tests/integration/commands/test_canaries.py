@@ -14,7 +14,7 @@ from urllib.parse import quote
 
 import pytest
 
-from symphony_doctor.formats.nats.nkey import Kind
+from symphony_doctor.formats.nats.nkey import NkeyKind
 from symphony_doctor.lab import buckets
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.reports import FORMATS
@@ -105,7 +105,7 @@ class talkative_ui:  # noqa: N801 - a context manager
 async def in_streams(lab: Lab, canaries: Canaries) -> None:
     """Streams whose description and metadata hold secrets: JSZ tells them, and meta.inf holds them."""
     config = buckets.bucket_config("KV_ext_canary", replicas=1) | {
-        "description": f"by {canaries.seed('a description', Kind.ACCOUNT)} with {canaries.bcrypt('a description')}",
+        "description": f"by {canaries.seed('a description', NkeyKind.ACCOUNT)} with {canaries.bcrypt('a description')}",
         "metadata": {
             "api_token": canaries.random("metadata"),
             "password": canaries.password("metadata"),
@@ -132,7 +132,10 @@ def in_configurations(lab: Lab, canaries: Canaries, ui_port: int) -> None:
         "apiKey": canaries.random("symphony.config, apiKey"),
         "smtp": {"password": canaries.password("symphony.config, smtp")},
         "ldap": f"ldaps://cn=admin:{canaries.password('a URL of symphony.config')}@ldap.example.com",
-        "keys": [canaries.seed("symphony.config", kind) for kind in (Kind.ACCOUNT, Kind.USER, Kind.SERVER, Kind.CURVE)],
+        "keys": [
+            canaries.seed("symphony.config", kind)
+            for kind in (NkeyKind.ACCOUNT, NkeyKind.USER, NkeyKind.SERVER, NkeyKind.CURVE)
+        ],
         "pem": canaries.pem("symphony.config"),
         "hash": canaries.bcrypt("symphony.config"),
         "jwt": canaries.user_jwt("symphony.config"),
@@ -150,7 +153,7 @@ def in_configurations(lab: Lab, canaries: Canaries, ui_port: int) -> None:
             f'\nleafnodes {{ remotes [ {{ url: "nats-leaf://u:{leaf}@192.0.2.1:7422" }} ] }}\n'
             f"authorization {{ token: $SYMPHONY_CANARY_TOKEN, password: {password}, users [ {{ user: a, password: "
             f'"{canaries.bcrypt("nats.config")}" }}, {{ user: b, password: "{user}" }} ] }}\n'
-            f'mqtt {{ token: "{canaries.random("mqtt")}", seed: {canaries.seed("nats.config", Kind.SERVER)} }}\n'
+            f'mqtt {{ token: "{canaries.random("mqtt")}", seed: {canaries.seed("nats.config", NkeyKind.SERVER)} }}\n'
             f"# once {canaries.seed('a comment')}\n"
             f"accounts {{ A {{ users {{ a: {canaries.word('a map of accounts')} }} }} }}\n"
             f"accounts {{ B {{ users {{ b: {canaries.number('a user')}k }} }} }}\n"
@@ -280,7 +283,7 @@ def test_error_paths(planted: Planted, tmp_path: Path) -> None:
     canaries = planted.canaries
     creds = tmp_path / "broken.creds"
     creds.write_text(
-        f"-----BEGIN NATS USER JWT-----\n{canaries.user_jwt('creds')}\n{canaries.seed('creds', Kind.USER)}\n"
+        f"-----BEGIN NATS USER JWT-----\n{canaries.user_jwt('creds')}\n{canaries.seed('creds', NkeyKind.USER)}\n"
     )
     context = tmp_path / "nats" / "context" / "lab.json"
     context.parent.mkdir(parents=True)

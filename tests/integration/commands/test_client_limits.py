@@ -5,8 +5,8 @@ import os
 
 import pytest
 
-from symphony_doctor.formats.nats.api_responses import Jsz
-from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.formats.nats.api_responses import JszReport
+from symphony_doctor.jetstream.client import JetStreamClient
 from symphony_doctor.jetstream.errors import RequestFailed, RequestUncertain
 from symphony_doctor.jetstream.leadership import move_leader
 from symphony_doctor.jetstream.scaling import settle
@@ -56,7 +56,7 @@ def test_limits_and_reasons(version, start):
             with pytest.raises(RequestFailed, match="payload limit of 1,024 bytes"):
                 await narrow.change("s", object, bytes(1025))
             with pytest.raises(RequestFailed, match="Denied: permissions violation"):
-                await JetStream(narrow.nats, 1).read("Denied", object)
+                await JetStreamClient(narrow.nats, 1).read("Denied", object)
             # the server counts the headers too
             odd = b"NATS/1.0\r\na: 1\r\na:\xff \r\nno colon\r\n\r\n"
             with pytest.raises(RequestFailed, match="payload limit of 1,024 bytes"):
@@ -92,7 +92,7 @@ def test_leaders_move_whether_or_not_the_server_accepts_a_preferred_one(version,
             for name, info in (("", stream), ("c", consumer)):
                 assert await move_leader(client, "S", name, to=other(info.cluster.leader), seconds=PATIENCE)
             assert (await client.stream("S")).cluster.leader == other(stream.cluster.leader)
-            leader = (await JetStream(raw).server("node1", "JSZ", Jsz, PATIENCE)).meta_cluster.leader
-            assert await move_leader(JetStream(raw), "", to=other(leader), away_from=leader)
+            leader = (await JetStreamClient(raw).server("node1", "JSZ", JszReport, PATIENCE)).meta_cluster.leader
+            assert await move_leader(JetStreamClient(raw), "", to=other(leader), away_from=leader)
 
     asyncio.run(scenario())

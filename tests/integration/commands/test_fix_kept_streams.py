@@ -10,7 +10,7 @@ import pytest
 from symphony_doctor.lab import buckets
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.lab.faults import common
-from symphony_doctor.model.restore_points import COMPARED_SUFFIX, witness_of
+from symphony_doctor.model.restore_points import COMPARED_SUFFIX, marker_file_name
 from tests.measure.remedies import contents
 from tests.support.fixing import Repairer
 from tests.support.identities import write_later
@@ -147,7 +147,7 @@ def test_the_restore_point_of_a_killed_command_is_removed_if_nothing_is_lost(sta
         for point in list(lab.root.glob(f"*/storage/{POINT}")):
             point.rename(str(point).removesuffix(COMPARED_SUFFIX))
         for config in list(lab.root.glob("*/storage/jetstream/*/streams/ORDERS/**/meta.inf")):
-            config.with_name(witness_of(POINT)).touch()
+            config.with_name(marker_file_name(POINT)).touch()
 
     asyncio.run(fill(lab, {"ORDERS": 3}))
     asyncio.run(restart_all(lab, leave_uncompared_points))

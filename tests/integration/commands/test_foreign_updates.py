@@ -13,7 +13,7 @@ from symphony_doctor.formats.nats.jwt import decode
 from symphony_doctor.formats.nats.jwt_change import claims_of
 from symphony_doctor.jetstream import account_edit, resolvers
 from symphony_doctor.jetstream.account_watch import UpdateWatch
-from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.jetstream.client import JetStreamClient
 from symphony_doctor.jetstream.errors import RequestFailed
 from symphony_doctor.lab import control
 from symphony_doctor.lab.cluster import Lab
@@ -40,7 +40,7 @@ class Doctor:
     """The keys of the doctor in one account, through another server than that of the writer."""
 
     def __init__(self, lab, system, account):
-        self.system = JetStream(system)
+        self.system = JetStreamClient(system)
         self.account = account
         self.keys = []
         seed = f'"{lab.keys.identity.operator_seed}"'
@@ -148,7 +148,7 @@ def test_a_deleted_account_stays_deleted(lab, monkeypatch):
             request = jwt_make.encode({"sub": signer, "nats": claims}, writer.seed, issued_at=int(time.time()))
 
             async def delete():
-                assert await JetStream(foreign).change_all(resolvers.DELETE, request.encode(), 3) == (3, [])
+                assert await JetStreamClient(foreign).change_all(resolvers.DELETE, request.encode(), 3) == (3, [])
 
             around_next_push(monkeypatch, delete)
             with pytest.raises(RequestFailed, match="deleted meanwhile"):
@@ -173,7 +173,7 @@ def test_no_revocation_is_lost_at_random_moments(lab, seed, reads_resolvers):
             for step in (doctor.add, doctor.remove) * 5:
                 await asyncio.gather(step(), revoke_soon(writer))
                 # through the writer's server, so that the request follows its last update on each route
-                held = await resolvers.look_up(JetStream(foreign), writer.account, 3)
+                held = await resolvers.look_up(JetStreamClient(foreign), writer.account, 3)
                 assert [set(dict(decode(text).revocations)) for text in held] == [writer.revoked] * 3
 
     asyncio.run(scenario())
@@ -184,7 +184,7 @@ def test_an_update_that_cannot_be_carried_over_names_the_account_and_fails_the_c
 
     async def push_with_foreign_key():
         async with lab.system_client("node2") as system:
-            seed = nkey.create_seed(nkey.Kind.OPERATOR)
+            seed = nkey.create_seed(nkey.NkeyKind.OPERATOR)
             jwt = jwt_make.encode(claims_of(decode(alice.jwt)), seed, issued_at=int(time.time()))
             await control.push_account(system, jwt, expect=3)
 

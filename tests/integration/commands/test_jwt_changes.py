@@ -19,7 +19,7 @@ from symphony_doctor.errors import DoctorError
 from symphony_doctor.formats.nats import jwt_make, nkey
 from symphony_doctor.formats.nats.jwt import TEMPORARY_TAG, decode
 from symphony_doctor.formats.nats.jwt_change import claims_of
-from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.jetstream.client import JetStreamClient
 from symphony_doctor.lab import control, layout
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.lab.faults import common
@@ -36,7 +36,7 @@ from tests.support.scoped_keys import scoped_key
 pytestmark = pytest.mark.cluster
 
 
-def new_key(kind: nkey.Kind) -> str:
+def new_key(kind: nkey.NkeyKind) -> str:
     return nkey.public_of_seed(nkey.create_seed(kind))
 
 
@@ -48,8 +48,8 @@ def changed(lab: Lab, text: str, later: int, **more: object) -> str:
 
 
 def untidy(lab: Lab, text: str) -> str:
-    scoped = scoped_key(new_key(nkey.Kind.ACCOUNT), "reader", publish=["a.>"], subscribe=[])
-    revoked = {new_key(nkey.Kind.USER): int(time.time())}
+    scoped = scoped_key(new_key(nkey.NkeyKind.ACCOUNT), "reader", publish=["a.>"], subscribe=[])
+    revoked = {new_key(nkey.NkeyKind.USER): int(time.time())}
     return changed(lab, text, 10, revocations=revoked, signing_keys=[scoped], of_a_later_version={"x": [1]})
 
 
@@ -67,16 +67,16 @@ def test_a_temporary_key_keeps_the_claims_of_the_newest_jwt(start: Callable[...,
 
     async def run() -> None:
         async with lab.system_client("node1") as system:
-            foreign = logins(nkey.create_seed(nkey.Kind.OPERATOR), noted)
+            foreign = logins(nkey.create_seed(nkey.NkeyKind.OPERATOR), noted)
             own = logins(lab.keys.identity.operator_seed, noted)
             before = held_claims(lab, alice.key)
-            assert "no seed of a key" in await foreign.obstacle(JetStream(system), alice.key)
+            assert "no seed of a key" in await foreign.refusal(JetStreamClient(system), alice.key)
             for refused, servers, words in ((foreign, 3, "no seed of a key"), (own, 4, "only 3 of 4 servers")):
                 with pytest.raises(DoctorError, match=words):
-                    await refused.log_in(JetStream(system), alice.key, servers)
+                    await refused.log_in(JetStreamClient(system), alice.key, servers)
             assert (held_claims(lab, alice.key), noted) == (before, [])
 
-            assert await own.log_in(JetStream(system), alice.key, 3) is not None
+            assert await own.log_in(JetStreamClient(system), alice.key, 3) is not None
             tags = [f"{TEMPORARY_TAG}{process_id()}:{noted[0].lower()}"]
             assert (
                 held_claims(lab, alice.key)
@@ -84,7 +84,7 @@ def test_a_temporary_key_keeps_the_claims_of_the_newest_jwt(start: Callable[...,
             )
             meanwhile = changed(lab, common.jwt_file(lab, "node2", alice.key).read_text(), 10, description="new")
             layout.write_private(common.jwt_file(lab, "node2", alice.key), meanwhile)
-            assert await own.remove_key(JetStream(system), alice.key, noted[0], 3)
+            assert await own.remove_key(JetStreamClient(system), alice.key, noted[0], 3)
 
     asyncio.run(run())
     assert held_claims(lab, alice.key) == [wanted | {"description": "new"}] * 3

@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 import pytest
 
-from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.jetstream.client import JetStreamClient
 from symphony_doctor.jetstream.server_reports import read_state, read_streams
 from symphony_doctor.lab.cluster import Lab
 
@@ -27,9 +27,9 @@ def test_a_server_reports_its_state_and_streams_although_the_first_request_is_lo
                 monkeypatch.undo()
 
             monkeypatch.setattr(system, "publish", lose)
-            assert "KV_symphony_roles" in {each.name for each in await read_streams(JetStream(system), "node1")}
+            assert "KV_symphony_roles" in {each.name for each in await read_streams(JetStreamClient(system), "node1")}
             monkeypatch.setattr(system, "publish", lose)
-            assert await read_state(JetStream(system), "node1") is not None
-            assert await read_state(JetStream(system), "node2") is None
+            assert await read_state(JetStreamClient(system), "node1") is not None
+            assert await read_state(JetStreamClient(system), "node2") is None
 
     asyncio.run(scenario())

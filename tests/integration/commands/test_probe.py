@@ -16,7 +16,7 @@ from symphony_doctor.lab import buckets, identity, layout
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.lab.faults.common import MadeFault
 from symphony_doctor.model.probe import BUCKET_PREFIX
-from symphony_doctor.probe.bucket import Bucket, new_name
+from symphony_doctor.probe.bucket import TemporaryBucket, new_name
 from symphony_doctor.probe.client import Client
 from symphony_doctor.reports import FORMATS, json_v1
 from symphony_doctor.sources.channel import Channel
@@ -207,7 +207,7 @@ def test_an_interrupt_during_the_creation_removes_the_bucket(lab: Lab) -> None:
             await channel.open(Deadline.after(60))
             await channel.log_in(user, Deadline.after(60), headers=True, no_responders=True)
             client = Client(channel, user, 60)
-            bucket = Bucket(new_name(), 3)
+            bucket = TemporaryBucket(new_name(), 3)
             await client.start()
             creating = asyncio.create_task(bucket.create(client))
             await asyncio.wait_for(held.reached.wait(), 60)

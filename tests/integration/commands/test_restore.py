@@ -15,13 +15,13 @@ from typing import Any, cast
 import pytest
 from nats.aio.client import Client
 
-from symphony_doctor.backup.restore.plan import RestoreAction, StreamStep
+from symphony_doctor.backup.restore.plan import RestoreAction, StreamDecision
 from symphony_doctor.backup.restore.replacing import StreamInTheWay, make_way
 from symphony_doctor.backup.restore.stream import Loader
 from symphony_doctor.formats.backup_manifest import CHECKSUM, MANIFEST, checksum_of
 from symphony_doctor.formats.nats import jwt_make
 from symphony_doctor.formats.nats.nkey import public_of_seed
-from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.jetstream.client import JetStreamClient
 from symphony_doctor.jetstream.resolvers import read_copies
 from symphony_doctor.lab import buckets, control
 from symphony_doctor.lab.cluster import Lab
@@ -197,9 +197,9 @@ def test_a_write_just_before_the_replacement_keeps_the_stream(saved: Saved) -> N
     async def scenario() -> None:
         async with saved.lab.client("alice") as client:
             await ask(client, "STREAM.PURGE.RACED")
-            step = StreamStep(stream_of(saved.backup, "RACED"), RestoreAction.REPLACE_EMPTY)
+            step = StreamDecision(stream_of(saved.backup, "RACED"), RestoreAction.REPLACE_EMPTY)
             with pytest.raises(StreamInTheWay):
-                await make_way(JetStream(cast("Client", Racing(client))), step, never, _nothing)
+                await make_way(JetStreamClient(cast("Client", Racing(client))), step, never, _nothing)
 
     asyncio.run(scenario())
     saved.put("RACED")
@@ -209,21 +209,21 @@ def test_a_write_just_before_the_replacement_keeps_the_stream(saved: Saved) -> N
 def test_a_bucket_that_is_created_again_meanwhile_gives_way(saved: Saved) -> None:
     async def scenario() -> None:
         async with saved.lab.client("alice") as client:
-            step = StreamStep(stream_of(saved.backup, "AGAIN"), RestoreAction.RESTORE)
+            step = StreamDecision(stream_of(saved.backup, "AGAIN"), RestoreAction.RESTORE)
             calls = []
 
             async def create() -> None:
                 await ask(client, "STREAM.CREATE.AGAIN", _config("AGAIN"))
 
             async def clear() -> None:
-                await make_way(JetStream(client), step, _nothing, _nothing)
-                calls.append(await JetStream(client).find_stream("AGAIN"))
+                await make_way(JetStreamClient(client), step, _nothing, _nothing)
+                calls.append(await JetStreamClient(client).find_stream("AGAIN"))
                 if len(calls) == 1:
                     await create()
 
             await ask(client, "STREAM.DELETE.AGAIN")
             await create()
-            loaded = await Loader(JetStream(client), saved.backup, "2.15.1").load(step.saved, 3, clear)
+            loaded = await Loader(JetStreamClient(client), saved.backup, "2.15.1").load(step.saved, 3, clear)
             assert (loaded.messages, len(calls) >= 2) == (_SAVED, True)
 
     asyncio.run(scenario())
@@ -256,7 +256,7 @@ def test_a_deleted_account_stays_deleted_and_a_newer_jwt_stays(saved: Saved) -> 
     async def held() -> list[set[str]]:
         async with lab.system_client() as system:
             return [
-                {it.text for it in (await read_copies(JetStream(system), each.key)).jwts()}
+                {it.text for it in (await read_copies(JetStreamClient(system), each.key)).jwts()}
                 for each in (deleted, renewed)
             ]
 

@@ -14,7 +14,7 @@ from typing import Any, TypeVar
 import pytest
 
 from symphony_doctor.formats.backup_manifest import CHECKSUM, MANIFEST, checksum_of
-from symphony_doctor.jetstream.client import JetStream, until
+from symphony_doctor.jetstream.client import JetStreamClient, until
 from symphony_doctor.lab import buckets, control
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.sources.backups import open_backup
@@ -37,10 +37,10 @@ class Site:
     lab: Lab
     backups: Path
 
-    def call(self, stream: str, work: Callable[[JetStream, str], Awaitable[T]]) -> T:
+    def call(self, stream: str, work: Callable[[JetStreamClient, str], Awaitable[T]]) -> T:
         async def connected() -> T:
             async with self.lab.client(account) as client:
-                return await work(JetStream(client).for_new_streams(), name)
+                return await work(JetStreamClient(client).for_new_streams(), name)
 
         account, name = stream.split("/")
         return asyncio.run(connected())
@@ -52,12 +52,12 @@ class Site:
         )
 
     def delete(self, stream: str) -> None:
-        self.call(stream, JetStream.delete_stream)
+        self.call(stream, JetStreamClient.delete_stream)
 
     def put(self, stream: str, values: str) -> None:
         """Publish each letter, under a subject of its own."""
 
-        async def publish(client: JetStream, name: str) -> None:
+        async def publish(client: JetStreamClient, name: str) -> None:
             prefix = (await client.stream(name)).config["subjects"][0][:-1]
             for each in values:
                 await client.deliver(prefix + each.lower(), object, each.encode())
@@ -67,7 +67,7 @@ class Site:
     def values(self, stream: str, end: str = "") -> str:
         """Return the joined messages of a stream, as soon as they have this end."""
 
-        async def read(client: JetStream, name: str) -> str:
+        async def read(client: JetStreamClient, name: str) -> str:
             async def once() -> bool:
                 last = (await client.stream(name)).state.last_seq
                 found = [await client.message(name, at) for at in range(1, last + 1)]
@@ -153,7 +153,7 @@ def test_mirrors_of_all_accounts_have_the_restored_keys(site: Site) -> None:
     assert [site.values(each) for each in mirrors] == [saved] * 3
     # the watcher, and not the other client; in the plan and in the result
     assert done.output.count("\n  bob: ") == done.output.count("\n  symphony-doctor restart ") == 2
-    assert [each.name for each in site.call(mirrors[2], JetStream.consumers)] == ["reader"]
+    assert [each.name for each in site.call(mirrors[2], JetStreamClient.consumers)] == ["reader"]
     site.put(origin, "d")
     assert [site.values(each, "d") for each in mirrors] == [f"{saved}d"] * 3
 
@@ -235,7 +235,7 @@ def test_a_mirror_that_stalls_at_a_guarded_write_is_not_called_restored(site: Si
     origin = "symphony/KV_symphony_business_units"
     view = "bob/KV_symphony_business_units"
 
-    async def update(client: JetStream, name: str) -> None:
+    async def update(client: JetStreamClient, name: str) -> None:
         header = (
             f"NATS/1.0\r\nNats-Expected-Last-Subject-Sequence: {(await client.stream(name)).state.last_seq}\r\n\r\n"
         )
@@ -265,12 +265,12 @@ def test_followers_of_a_stream_that_is_put_back_go_on(site: Site) -> None:
     site.save()
     site.put("bob/BACK", "bc")
     site.edit(lambda each: each.update(last_seq=2))
-    created = site.call("bob/BACK_COPY", JetStream.stream).created
+    created = site.call("bob/BACK_COPY", JetStreamClient.stream).created
     done = run(site.command("bob/BACK", KEYS))
     assert (done.status, "The former stream is back" in done.output) == (1, True)
     site.put("bob/BACK", "d")
     assert site.values("bob/BACK_COPY", "d") == site.values("bob/BACK_SUM", "d") == "abcd"
-    assert site.call("bob/BACK_COPY", JetStream.stream).created == created
+    assert site.call("bob/BACK_COPY", JetStreamClient.stream).created == created
 
 
 def test_run_finds_only_the_views_with_other_values_and_fix_rebuilds_them(site: Site) -> None:
@@ -279,13 +279,13 @@ def test_run_finds_only_the_views_with_other_values_and_fix_rebuilds_them(site: 
     origin = f"symphony/{name}"
     views = (f"alice/{name}", f"bob/{name}")
 
-    async def churn(_: JetStream, name: str) -> None:
+    async def churn(_: JetStreamClient, name: str) -> None:
         headers = (None, {"KV-Operation": "DEL"}, {"Nats-Expected-Stream": name}, {"Nats-Rollup": "sub"})
         async with site.lab.client("symphony") as writer:
             for at in range(60):
                 await writer.request(f"$KV.{name[3:]}.record.{at % 7}", b"x" * at, 20, headers=headers[at % 4])
 
-    async def replace_by_hand(client: JetStream, name: str) -> None:
+    async def replace_by_hand(client: JetStreamClient, name: str) -> None:
         await client.delete_stream(name)
         async with site.lab.client("symphony") as writer:
             backup = open_backup(site.backups)

@@ -14,10 +14,10 @@ import pytest
 from msgspec.structs import replace
 from nats.js.errors import NotFoundError
 
-from symphony_doctor.backup.keys.comparison import Comparison
-from symphony_doctor.backup.keys.writing import ACTION, OVERTAKEN, Writer
+from symphony_doctor.backup.keys.comparison import BucketComparison
+from symphony_doctor.backup.keys.writing import ACTION, OVERTAKEN, KeyWriter
 from symphony_doctor.changes.journal import Journal
-from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.jetstream.client import JetStreamClient
 from symphony_doctor.lab import control
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.sources.backups import open_backup
@@ -194,19 +194,19 @@ async def test_a_dry_run_changes_nothing_and_the_offered_temporary_key_goes_agai
 
 @with_client
 async def test_a_client_that_writes_at_the_last_moment_wins(lab, client, js):
-    class Overtaken(JetStream, frozen=True):
+    class Overtaken(JetStreamClient, frozen=True):
         async def deliver(self, subject, *rest):
             if subject.endswith(("changed", "erased")):
                 await js.publish(subject, b"client")
-            return await JetStream.deliver(self, subject, *rest)
+            return await JetStreamClient.deliver(self, subject, *rest)
 
     await spoil(js, "raced")
     saved = open_backup(lab.root / "backups")
-    found = Comparison(saved, stream_of(saved, "KV_raced"))
-    for key in await found.compare(JetStream(client)):
+    found = BucketComparison(saved, stream_of(saved, "KV_raced"))
+    for key in await found.compare(JetStreamClient(client)):
         key.is_wanted = True
     await js.publish("$KV.raced.eu.deleted", b"client")
-    await Writer(Overtaken(client), found.bucket).restore(
+    await KeyWriter(Overtaken(client), found.bucket).restore(
         found, Journal(lab.root, lambda _: ()).step("a-1", ACTION, "")
     )
     winners = {found.bucket.name(each.subject) for each in found.keys if each.error == OVERTAKEN}
@@ -307,8 +307,8 @@ async def test_a_terminal_asks_for_the_key_and_for_the_plan(lab, client, js):
 async def test_a_plain_restore_offers_the_missing_keys_first(lab, client, js):
     spoiled = await spoil(js, "offered")
     saved = open_backup(lab.root / "backups")
-    aged = Comparison(saved, replace(stream_of(saved, "KV_offered"), config={"max_age": 1}), ["eu.>"])
-    assert [each.state for each in await aged.compare(JetStream(client))] == ["expired", "expired"]
+    aged = BucketComparison(saved, replace(stream_of(saved, "KV_offered"), config={"max_age": 1}), ["eu.>"])
+    assert [each.state for each in await aged.compare(JetStreamClient(client))] == ["expired", "expired"]
     lines = (await backup(lab, "restore", "--stream", "KV_offered")).output.splitlines()
     first = next(each for each in lines if each.startswith("  symphony-doctor backup restore"))
     assert (await follow(commands.Done(1, first))).status == 0

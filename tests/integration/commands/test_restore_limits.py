@@ -11,7 +11,7 @@ import pytest
 from symphony_doctor.backup.restore.stream import Loader
 from symphony_doctor.backup.shortfall import require_messages
 from symphony_doctor.backup.stream_copy import save_stream
-from symphony_doctor.formats.backup_manifest import Manifest
+from symphony_doctor.formats.backup_manifest import BackupManifest
 from symphony_doctor.jetstream.client import until
 from symphony_doctor.jetstream.errors import RequestFailed
 from symphony_doctor.polling import poll
@@ -53,7 +53,7 @@ async def content(client, name):
 async def saved_copy(client, folder, name):
     saved = await save_stream(client, "A", name, folder, name)
     now = datetime.now(UTC)
-    return Backup(folder, Manifest(started_at=now, finished_at=now, streams=(saved,)))
+    return Backup(folder, BackupManifest(started_at=now, finished_at=now, streams=(saved,)))
 
 
 async def restore(client, backup):

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from nats.aio.client import Client
 
 from symphony_doctor.changes.repair_options import RepairOptions
-from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.jetstream.client import JetStreamClient
 from symphony_doctor.jetstream.leadership import move_leader
 from symphony_doctor.jetstream.ledger import Ledger, Servers, take_record
 from symphony_doctor.jetstream.scaling import scale
@@ -25,7 +25,7 @@ from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.model.action import RepairRefused
 from symphony_doctor.repairs import executor, plan
 from symphony_doctor.repairs.scaling_guard import ScalingGuard
-from symphony_doctor.safety.ledger import Kind, Record
+from symphony_doctor.safety.ledger import DifferenceKind, LedgerRecord
 from symphony_doctor.sources.nats.credentials import creds_file
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.request import Request
@@ -95,7 +95,7 @@ async def writing(client: Client) -> AsyncIterator[dict[str, list[int]]]:
 
 async def states(system: Client, account: str, stream: str) -> list[dict[str, Any]]:
     """Return the state of a stream on each server that has it."""
-    answers = await JetStream(system).read_all(
+    answers = await JetStreamClient(system).read_all(
         f"$SYS.REQ.ACCOUNT.{account}.JSZ", b'{"streams": true}', lambda got: len(got) == 3
     )
     details = [each for raw in answers for each in json.loads(raw).get("data", {}).get("stream_detail") or ()]
@@ -138,7 +138,7 @@ def test_scaling_under_load_keeps_every_message_and_setting(version: str, start:
 
     async def run() -> None:
         async with lab.client("alice") as client, lab.system_client() as system:
-            account = JetStream(client)
+            account = JetStreamClient(client)
             key = await key_of(client)
             await fill(client)
             await consumer(client, "ORDERS", "single", num_replicas=1)
@@ -152,10 +152,10 @@ def test_scaling_under_load_keeps_every_message_and_setting(version: str, start:
             if version != NEWEST:
                 with pytest.raises(RepairRefused, match="would receive messages twice"):
                     await scale(account, names.pop(), 3)
-            ledger = Ledger(account, Servers(JetStream(system), 3), tell=pytest.fail)
+            ledger = Ledger(account, Servers(JetStreamClient(system), 3), notify=pytest.fail)
             async with writing(client) as acknowledged:
                 stored = json.dumps(msgspec.to_builtins(await take_record(account, key, names)))
-                record = msgspec.json.decode(stored, type=Record)
+                record = msgspec.json.decode(stored, type=LedgerRecord)
                 await asyncio.gather(*(scale(account, name, 3) for name in names))
                 assert await ledger.verify(record, dict.fromkeys(names, 3)) == []
                 assert await Ledger(account).compare(record, dict.fromkeys(names, 3)) == []
@@ -184,7 +184,7 @@ def test_scaling_under_load_keeps_every_message_and_setting(version: str, start:
 async def lead_in_turn(lab: Lab, names: list[str]) -> None:
     """Make each node the leader of some streams and their consumer. All servers must stay healthy."""
     async with lab.client("alice") as client, lab.system_client() as system:
-        account = JetStream(client)
+        account = JetStreamClient(client)
         for node in lab.nodes:
             moves = (move_leader(account, name, reader, to=node.name) for name in names for reader in ("", "reader"))
             assert all(await asyncio.gather(*moves))
@@ -211,7 +211,7 @@ def test_every_server_is_healthy_when_a_new_replica_leads(version, had, start):
     async def run():
         names = await create_many(lab, had)
         async with lab.client("alice") as client:
-            await asyncio.gather(*(scale(JetStream(client), name, 3) for name in names))
+            await asyncio.gather(*(scale(JetStreamClient(client), name, 3) for name in names))
         await lead_in_turn(lab, names)
 
     asyncio.run(run())
@@ -234,11 +234,11 @@ class Killed(BaseException):
     """The end of the doctor."""
 
 
-def dying(client: Client, changes: int) -> JetStream:
+def dying(client: Client, changes: int) -> JetStreamClient:
     """Return a client that ends right after its n-th change."""
     made = itertools.count(1)
 
-    class Dying(JetStream, frozen=True):
+    class Dying(JetStreamClient, frozen=True):
         async def change(self, *arguments: Any, **options: Any) -> Any:
             answer = await super().change(*arguments, **options)
             if next(made) == changes:
@@ -261,7 +261,7 @@ def test_js022_fault_a_scaling_is_killed_after_each_request(version: str, start:
         with suppress(Killed):
             await scale(dying(client, at), name, 3)
 
-    async def prepare() -> Record:
+    async def prepare() -> LedgerRecord:
         async with lab.client("alice") as client:
             for name in ("ORDERS", "OTHER"):
                 await create(client, name)
@@ -273,18 +273,18 @@ def test_js022_fault_a_scaling_is_killed_after_each_request(version: str, start:
                     await buckets.put(client, f"{name}.1", b"x")
                     await buckets.put(client, f"{name}.2", b"x")
                 await acknowledge(client, name, "reader", 1)
-            record = await take_record(JetStream(client), await key_of(client), killed)
+            record = await take_record(JetStreamClient(client), await key_of(client), killed)
             await asyncio.gather(*(interrupt(client, name, at) for name, (at, _) in killed.items()))
             await control.until(lambda: unsettled(client), within=60)
             return record
 
     async def unsettled(client: Client) -> str | None:
-        infos = [await JetStream(client).stream(name) for name in killed]
+        infos = [await JetStreamClient(client).stream(name) for name in killed]
         return next((each.name for each in infos if not each.is_settled(each.replicas)), None)
 
-    async def compare(record: Record) -> None:
+    async def compare(record: LedgerRecord) -> None:
         async with lab.client("alice") as client, lab.system_client() as system:
-            ledger = Ledger(JetStream(client), Servers(JetStream(system), 3))
+            ledger = Ledger(JetStreamClient(client), Servers(JetStreamClient(system), 3))
             assert await ledger.compare(record, dict.fromkeys(killed, 3)) == []
 
     record = asyncio.run(prepare())
@@ -307,19 +307,19 @@ def test_the_ledger_finds_replicas_that_dropped_messages_and_copies_them_again(s
 
     async def run() -> None:
         async with lab.client("alice") as client, lab.system_client() as system:
-            account = JetStream(client)
+            account = JetStreamClient(client)
             key = await key_of(client)
             await fill(client)
             record = await take_record(account, key, ["EVENTS"])
             async with writing(client) as acknowledged:
                 await buckets.request(client, "STREAM.UPDATE.EVENTS", {**record.streams[0].config, "num_replicas": 3})
                 await scale(account, "EVENTS", 3)
-            ledger = Ledger(account, Servers(JetStream(system), 3), seconds=3.0)
+            ledger = Ledger(account, Servers(JetStreamClient(system), 3), seconds=3.0)
             found = await ledger.compare(record, {"EVENTS": 3})
             if not found:
                 await until_whole(system, key, "EVENTS", acknowledged["EVENTS"][-1], 5)
                 pytest.skip("the server did not drop a message this time")
-            assert Kind.MESSAGES in {each.kind for each in found}
+            assert DifferenceKind.MESSAGES in {each.kind for each in found}
             await ledger.verify(record, {"EVENTS": 3})
             await until_whole(system, key, "EVENTS", acknowledged["EVENTS"][-1], 5)
 
@@ -343,13 +343,13 @@ def test_replicas_that_skipped_all_older_messages_are_copied_again(
 
     async def run() -> None:
         async with lab.client("alice") as client, lab.system_client() as system:
-            account = JetStream(client)
+            account = JetStreamClient(client)
             key = await key_of(client)
             await create(client, "DATA", num_replicas=had)
             for number in range(20):
                 await buckets.put(client, f"DATA.{number}", b"x")
             await buckets.request(client, "STREAM.MSG.DELETE.DATA", {"seq": 7})
-            guard = ScalingGuard(Ledger(account, Servers(JetStream(system), 3), seconds=5.0), key, ())
+            guard = ScalingGuard(Ledger(account, Servers(JetStreamClient(system), 3), seconds=5.0), key, ())
             await guard.record("DATA", 3)
             holder = (await account.stream("DATA")).cluster.leader
             writer = asyncio.create_task(flood(client, stop := asyncio.Event()))

@@ -8,7 +8,7 @@ from contextlib import suppress
 import pytest
 from nats.errors import Error
 
-from symphony_doctor.formats.nats.nkey import Kind, create_seed, public_of_seed
+from symphony_doctor.formats.nats.nkey import NkeyKind, create_seed, public_of_seed
 from symphony_doctor.lab import buckets
 from tests.support.diagnosing import Doctor
 from tests.support.program import doctor
@@ -108,14 +108,14 @@ async def test_a_subscriber_that_does_not_reply(tenant):
 
 @with_tenant
 async def test_refused_logins_get_their_reason(tenant):
-    plain = create_seed(Kind.ACCOUNT)
-    scoped = create_seed(Kind.ACCOUNT)
+    plain = create_seed(NkeyKind.ACCOUNT)
+    scoped = create_seed(NkeyKind.ACCOUNT)
     scope = {"kind": "user_scope", "key": public_of_seed(scoped), "role": "reader", "template": {}}
     await tenant.push(signing_keys=[public_of_seed(plain), scope])
     users = {
         "have expired": tenant.user("late", expires_at=int(time.time()) - 60),
         "lacks issuer_account": tenant.user("orphan", plain),
-        "does not list": tenant.user("stranger", create_seed(Kind.ACCOUNT), issuer_account=tenant.key),
+        "does not list": tenant.user("stranger", create_seed(NkeyKind.ACCOUNT), issuer_account=tenant.key),
         "scoped signing key": tenant.user("greedy", scoped, issuer_account=tenant.key),
         "192.0.2.0/24": tenant.user("distant", nats={"src": ["192.0.2.0/24"]}),
     }
@@ -339,7 +339,7 @@ async def test_a_service_that_may_not_subscribe_or_reply(tenant):
 
 @with_tenant
 async def test_a_scoped_user_has_the_permissions_of_its_template(tenant):
-    seed = create_seed(Kind.ACCOUNT)
+    seed = create_seed(NkeyKind.ACCOUNT)
     template = {"pub": {"allow": ["u.{{name()}}.>"]}}
     await tenant.push(signing_keys=[{"kind": "user_scope", "key": public_of_seed(seed), "template": template}])
     creds = tenant.user("one", seed, issuer_account=tenant.key, scoped=True)

@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from symphony_doctor.formats.nats import jwt_make
-from symphony_doctor.formats.nats.nkey import Kind, create_seed, public_of_seed
+from symphony_doctor.formats.nats.nkey import NkeyKind, create_seed, public_of_seed
 from symphony_doctor.lab import certificates, control, http, startup
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.lab.identity import create_identity, credentials
@@ -171,7 +171,7 @@ def test_a_creds_file_that_others_may_read(lab: Lab, tmp_path: Path) -> None:
 @pytest.fixture
 def nkey_server(tmp_path: Path) -> Iterator[tuple[str, Path]]:
     """A server whose system account has a user by nkey: its address, and the file of the seed."""
-    seed = create_seed(Kind.USER)
+    seed = create_seed(NkeyKind.USER)
     file = tmp_path / "system.nk"
     file.write_text(f"# of the system account\n{seed}\n")
     file.chmod(0o600)
@@ -199,13 +199,13 @@ def test_nkey(nkey_server: tuple[str, Path]) -> None:
     done = run("--server", address, "--nkey", file)
     assert "nats" in sources(done)[0], done.out
     assert "nats" in sources(run(NATS_URL=address, NATS_NKEY=str(file)))[0]
-    file.write_text(create_seed(Kind.USER))
+    file.write_text(create_seed(NkeyKind.USER))
     done = run("--server", address, "--nkey", file)
     assert f"rejected the credentials ({file})" in " ".join(done.out.split())
 
 
 @pytest.mark.parametrize(
-    "content", [None, "", "words alone", create_seed(Kind.ACCOUNT)], ids=["missing", "empty", "words", "account"]
+    "content", [None, "", "words alone", create_seed(NkeyKind.ACCOUNT)], ids=["missing", "empty", "words", "account"]
 )
 def test_an_nkey_file_that_is_none(content: str | None, tmp_path: Path) -> None:
     """A missing file, or one that holds no user's seed, is named and never repeated."""
@@ -285,7 +285,7 @@ def test_client_certificates_that_are_none(tmp_path: Path) -> None:
 
 def user(lab: Lab, folder: Path, name: str, **changes: object) -> Path:
     """Write credentials of a new user of the system account; ``changes`` are of the claims."""
-    seed = create_seed(Kind.USER)
+    seed = create_seed(NkeyKind.USER)
     claims = jwt_make.user_claims(public_of_seed(seed), name)
     permissions = {key: value for key, value in changes.items() if key in {"pub", "sub"}}
     claims = {**claims, **{key: value for key, value in changes.items() if key not in permissions}}

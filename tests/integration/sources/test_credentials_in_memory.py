@@ -63,7 +63,7 @@ def test_a_credentials_file_is_read_when_it_is_asked_for_and_not_kept(words: str
 def test_the_seed_of_an_nkey_file_is_not_kept(tmp_path: Path) -> None:
     """A new version of nats-py may keep it elsewhere: ``pyproject.toml`` allows those with which this passes."""
     path = tmp_path / "user.nk"
-    path.write_text(nkey.encode_seed(nkey.Kind.USER, bytes([77]) * 32))
+    path.write_text(nkey.encode_seed(nkey.NkeyKind.USER, bytes([77]) * 32))
 
     assert _introduction(path)["nkey"] == PUBLIC
 
@@ -101,7 +101,7 @@ def _connect(path: Path) -> dict[str, object]:
 
 
 def _credentials() -> str:
-    account, user = (nkey.encode_seed(kind, bytes([77]) * 32) for kind in (nkey.Kind.ACCOUNT, nkey.Kind.USER))
+    account, user = (nkey.encode_seed(kind, bytes([77]) * 32) for kind in (nkey.NkeyKind.ACCOUNT, nkey.NkeyKind.USER))
     claims = jwt_make.user_claims(nkey.public_of_seed(user), "doctor")
     return jwt_make.credentials_file(jwt_make.encode(claims, account, issued_at=1_790_000_000), user)
 
@@ -113,12 +113,12 @@ def _is_in_memory() -> bool:
         for each in gc.get_referents(holder):
             if isinstance(each, str | bytes | bytearray):
                 text = each if isinstance(each, str) else each.decode("latin-1")
-                if any(nkey.public_of_seed(seed) == PUBLIC for seed in nkey.seeds_of(text, nkey.Kind.USER)):
+                if any(nkey.public_of_seed(seed) == PUBLIC for seed in nkey.seeds_of(text, nkey.NkeyKind.USER)):
                     return True
     return False
 
 
-PUBLIC = nkey.public_of_seed(nkey.encode_seed(nkey.Kind.USER, bytes([77]) * 32))
+PUBLIC = nkey.public_of_seed(nkey.encode_seed(nkey.NkeyKind.USER, bytes([77]) * 32))
 
 if __name__ == "__main__":
     sys.stdout.write(json.dumps(_connect(Path(sys.argv[1]))))

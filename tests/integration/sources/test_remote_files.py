@@ -19,7 +19,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.lab.identity import create_identity
 from symphony_doctor.lab.layout import NodeAddress, write_node
-from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen, State
+from symphony_doctor.model.evidence import Evidence, EvidenceState, Missing, Reason, Seen
 from symphony_doctor.model.jetstream import Disk
 from symphony_doctor.model.log import Log
 from symphony_doctor.sources.deadline import Deadline
@@ -105,7 +105,7 @@ def read_files(directory: Path, files: FileSystem) -> tuple[NodeFiles, Evidence[
         found = await node_directory.NodeReader(
             given, TokenReader(), StreamConfigReader(lambda _: "secret:0"), lambda _: "secret:0", dict, files
         ).collect(deadline)
-        log = await log_files.collect_own(directory, found.nats_config, lambda _: "secret:0", deadline, files)
+        log = await log_files.collect_node_log(directory, found.nats_config, lambda _: "secret:0", deadline, files)
         return found, log
 
     return asyncio.run(both())
@@ -200,16 +200,16 @@ def test_what_is_not_permitted_is_denied_and_what_is_not_there_absent(
     found, _ = read_files(node, files)
 
     denied = missing(found.symphony_config)
-    assert denied.state is State.DENIED
+    assert denied.state is EvidenceState.DENIED
     assert (
         denied.why
         == f"{node}/symphony.config: permission denied on its host; connect as its owner, or read with --sudo"
     )
     assert isinstance(found.nats_config, Seen)
-    assert missing(settled(files, node / "closed" / "file")).state is State.DENIED
-    assert missing(settled(files, node / "closed" / "no" / "file")).state is State.DENIED
-    assert missing(settled(files, node / "no")).state is State.ABSENT
-    assert missing(settled(files, node / "no" / "file")).state is State.ABSENT
+    assert missing(settled(files, node / "closed" / "file")).state is EvidenceState.DENIED
+    assert missing(settled(files, node / "closed" / "no" / "file")).state is EvidenceState.DENIED
+    assert missing(settled(files, node / "no")).state is EvidenceState.ABSENT
+    assert missing(settled(files, node / "no" / "file")).state is EvidenceState.ABSENT
     (node / "closed").chmod(0o700)
 
 
@@ -225,14 +225,14 @@ def test_what_is_no_file_or_too_large_is_not_sent(node: Path, behind: Callable[.
     assert "is a directory; expected a file" in missing(settled(files, node / "accounts")).why
     assert "is not a directory" in missing(settled(files, node / "small" / "x")).why
     large = missing(settled(files, node / "large"))
-    assert large.state is State.TOO_LARGE
+    assert large.state is EvidenceState.TOO_LARGE
     assert "is too large: 5,000,000 bytes; expected at most 100" in large.why
-    assert missing(settled(files, node / "small", 99)).state is State.TOO_LARGE
+    assert missing(settled(files, node / "small", 99)).state is EvidenceState.TOO_LARGE
     assert settled(files, node / "small") == Seen(b"x" * 100, str(node / "small"))
     assert settled(files, node / "empty") == Seen(b"", str(node / "empty"))
-    assert missing(settled(files, node / "dangling")).state is State.ABSENT
+    assert missing(settled(files, node / "dangling")).state is EvidenceState.ABSENT
     assert str(node / "large") not in files.facts.contents
-    assert missing(settled(files, node / "a\nb")).state is State.UNREADABLE
+    assert missing(settled(files, node / "a\nb")).state is EvidenceState.UNREADABLE
 
 
 def test_a_link_that_was_found_is_not_followed_out_of_the_directory(
@@ -297,7 +297,7 @@ def test_a_directory_that_is_not_there_is_a_slip_in_the_url(tmp_path: Path, behi
     for name, words in (("no", "does not exist"), ("file", "is a file")):
         found, _ = read_files(tmp_path / name, behind(tmp_path / name))
         lost = missing(found.symphony_config)
-        assert lost.state is State.UNREACHABLE
+        assert lost.state is EvidenceState.UNREACHABLE
         expected = "Expected a node's Symphony directory with symphony.config"
         assert lost.why == f"ssh://n1{tmp_path}/{name}: the path {words}. {expected}"
         assert found.nats_config == found.store == found.account_files == lost
@@ -346,7 +346,7 @@ def test_what_is_no_answer_is_the_connections_fault(answer: bytes, tmp_path: Pat
     files = RemoteFiles(Liar(), tmp_path, "ssh://n1/node")
     with pytest.raises(UnreachedError) as raised:
         settled(files, tmp_path / "a")
-    assert raised.value.missing.state is State.UNREACHABLE
+    assert raised.value.missing.state is EvidenceState.UNREACHABLE
     assert raised.value.missing.why.startswith("ssh://n1/node")
 
 

@@ -7,8 +7,8 @@ from collections.abc import Callable
 
 import pytest
 
-from symphony_doctor.changes.session import Change
-from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.changes.session import ConfirmedChange
+from symphony_doctor.jetstream.client import JetStreamClient
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.model.server import Greeting
 from symphony_doctor.repairs.actions import meta
@@ -44,7 +44,9 @@ def test_only_the_server_that_was_meant_counts(start: Callable[..., Lab]) -> Non
                 assert name.get() == each.server_name
         async with lab.system_client() as system:
             session = FakeSession(lab.root)
-            action_io = StepIO(JetStream(system), Change(session), session.access, session.journal.step("", "", ""))
+            action_io = StepIO(
+                JetStreamClient(system), ConfirmedChange(session), session.access, session.journal.step("", "", "")
+            )
             assert list(await asyncio.gather(*(meta._responds(action_io, each) for each in ("node", "node1")))) == [
                 False,
                 True,

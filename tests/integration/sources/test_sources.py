@@ -14,7 +14,7 @@ import pytest
 from msgspec.structs import replace
 
 from symphony_doctor.formats.nats import jwt_make
-from symphony_doctor.formats.nats.nkey import Kind, create_seed, public_of_seed
+from symphony_doctor.formats.nats.nkey import NkeyKind, create_seed, public_of_seed
 from symphony_doctor.lab import control
 from symphony_doctor.lab.buckets import bucket_config, create_streams
 from symphony_doctor.lab.cluster import Lab
@@ -90,7 +90,7 @@ def test_credentials_of_another_account(lab: Lab) -> None:
 
 def test_expired_credentials(lab: Lab, tmp_path: Path) -> None:
     """Credentials that the servers no longer take."""
-    seed = create_seed(Kind.USER)
+    seed = create_seed(NkeyKind.USER)
     past = int(time.time()) - 3600
     claims = jwt_make.user_claims(public_of_seed(seed), "late", expires_at=past + 60)
     path = tmp_path / "expired.creds"

@@ -327,7 +327,7 @@ def test_a_bundle_of_nodes_behind_ssh(remote: Host, tree: Path) -> None:
     seeds = {
         seed
         for name in NODES
-        for seed in nkey.seeds_of((tree / name / "symphony.config").read_text(), nkey.Kind.OPERATOR)
+        for seed in nkey.seeds_of((tree / name / "symphony.config").read_text(), nkey.NkeyKind.OPERATOR)
     }
     assert seeds
     assert not [seed for seed in seeds for content in files.values() if seed.encode() in content]

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from symphony_doctor.model.evidence import Missing, State
+from symphony_doctor.model.evidence import EvidenceState, Missing
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.files.file_system import UnreachedError
 from symphony_doctor.sources.remote import session as ssh_session
@@ -87,7 +87,7 @@ def test_programs_that_the_host_lacks_are_named(tmp_path: Path) -> None:
 def test_without_ssh_nothing_is_tried(tmp_path: Path) -> None:
     found = lost(session(tmp_path, None))
 
-    assert found.state is State.UNREACHABLE
+    assert found.state is EvidenceState.UNREACHABLE
     assert "ssh is not installed" in found.why
 
 
@@ -132,7 +132,7 @@ def test_silence_costs_the_deadline_and_leaves_no_process(tmp_path: Path) -> Non
     with counted(waited.append):
         found = lost(session(tmp_path, program), seconds=2.0)
 
-    assert found.state is State.TIMED_OUT
+    assert found.state is EvidenceState.TIMED_OUT
     assert "timed out" in found.why
     assert max(waited, default=0) < 2 * 2.0
     for name in ("own", "child"):

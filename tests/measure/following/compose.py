@@ -14,7 +14,7 @@ import pytest
 from msgspec.structs import replace
 
 from symphony_doctor.lab.layout import NodeAddress
-from symphony_doctor.lab.processes import Process
+from symphony_doctor.lab.processes import LabProcess
 from tests.hosts.lab import PROGRAM
 from tests.hosts.machine import SERVICE_USER, Machine
 from tests.support import containers, images, program
@@ -51,7 +51,7 @@ class Compose(Site):
         """Compose has the same commands."""
         self[node].sh(f"docker compose {arguments} {node}", check=False)
 
-    def process_of(self, name: str) -> Process:
+    def process_of(self, name: str) -> LabProcess:
         return server_working_in(self.data_of(name))
 
     def log_of(self, name: str) -> str:

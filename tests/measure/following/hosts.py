@@ -18,8 +18,8 @@ from msgspec.structs import replace
 
 from symphony_doctor.lab import certificates, layout, processes, startup
 from symphony_doctor.lab.node import LabNode
-from symphony_doctor.lab.processes import Process
-from symphony_doctor.lab.state import NodeState
+from symphony_doctor.lab.processes import LabProcess
+from symphony_doctor.lab.state import LabNodeState
 from tests.hosts.lab import DOMAIN, NO_PROCESS, PROGRAM, UNIT, HostLab
 from tests.hosts.machine import SERVICE_USER
 from tests.support.servers import embedding_server_of, server_of
@@ -246,14 +246,14 @@ class Site(HostLab):
             text = text.replace('"tls/', f'"{self.directories_on_host(node)[0]}/tls/')
         return text
 
-    def _await_server(self, node: str) -> Process:
+    def _await_server(self, node: str) -> LabProcess:
         # the stand-in reads its settings before it becomes the server
         deadline = time.monotonic() + _STARTS_WITHIN
         while not (process := self.process_of(node)).alive and time.monotonic() < deadline:
             time.sleep(0.1)
         return process
 
-    def start_server(self, node: NodeState) -> Process:
+    def start_server(self, node: LabNodeState) -> LabProcess:
         name = node.address.name
         if name not in self.machines:
             self._boot(name)
@@ -272,10 +272,10 @@ class Site(HostLab):
         for node in self.state.nodes:
             node.process = self.start_server(node)
         self.save()
-        await asyncio.gather(*(startup.greets(self.root, self.state, node) for node in self.state.nodes))
+        await asyncio.gather(*(startup.wait_until_responding(self.root, self.state, node) for node in self.state.nodes))
 
 
-def server_working_in(directory: Path) -> Process:
+def server_working_in(directory: Path) -> LabProcess:
     """Return the server with this working directory, in whatever namespace, or a process that is not alive."""
     for process in Path("/proc").glob("[0-9]*"):
         with contextlib.suppress(OSError):

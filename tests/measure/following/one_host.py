@@ -7,7 +7,7 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from symphony_doctor.lab.layout import NodeAddress
-from symphony_doctor.lab.processes import Process
+from symphony_doctor.lab.processes import LabProcess
 from tests.hosts.machine import Machine
 
 from .hosts import Site, server_working_in
@@ -41,7 +41,7 @@ class OneHost(Site):
         configuration, data = super().directories_on_host(node)
         return f"{configuration}/{node}", f"{data}/{node}"
 
-    def process_of(self, name: str) -> Process:
+    def process_of(self, name: str) -> LabProcess:
         return server_working_in(self.data_of(name))
 
     def installed(self, name: str) -> tuple[dict[str, str], dict[Path, str]]:

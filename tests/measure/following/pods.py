@@ -23,7 +23,7 @@ from symphony_doctor.lab import certificates, layout
 from symphony_doctor.lab.errors import LabError
 from symphony_doctor.lab.layout import NodeAddress
 from symphony_doctor.lab.node import LabNode
-from symphony_doctor.lab.processes import Process
+from symphony_doctor.lab.processes import LabProcess
 from symphony_doctor.sources.tls_context import client_context
 from tests.hosts.lab import NO_PROCESS
 from tests.support import kubernetes
@@ -52,7 +52,7 @@ class Pods(Site):
 
     def __init__(self, *arguments: Any) -> None:
         super().__init__(*arguments)
-        self._servers: dict[str, Process] = {}
+        self._servers: dict[str, LabProcess] = {}
         self._pod_addresses: dict[str, str] = {}
 
     @classmethod
@@ -74,7 +74,7 @@ class Pods(Site):
     def configuration_of(self, node: str) -> Path:
         return self.root / "secret" if self.shape.has_shared_files else self.data_of(node)
 
-    def process_of(self, name: str) -> Process:
+    def process_of(self, name: str) -> LabProcess:
         if (known := self._servers.get(name, NO_PROCESS)).alive:
             return known
         server = server_working_in(self.data_of(name))

@@ -17,8 +17,8 @@ from unittest import mock
 
 from symphony_doctor.lab import processes, startup
 from symphony_doctor.lab.cluster import Lab
-from symphony_doctor.lab.processes import Process
-from symphony_doctor.lab.state import LabState, NodeState
+from symphony_doctor.lab.processes import LabProcess
+from symphony_doctor.lab.state import LabNodeState, LabState
 from tests.support.containers import Daemon
 from tests.support.images import IMAGE
 from tests.support.kubernetes import Kubernetes
@@ -121,7 +121,7 @@ def servers_in(runtime: Runtime) -> Iterator[set[Path]]:
     """Let labs start their servers in containers until the block ends; yield the directories that have one."""
     started: set[Path] = set()
 
-    def start_server(root: Path, _lab: LabState, node: NodeState) -> Process:
+    def start_server(root: Path, _lab: LabState, node: LabNodeState) -> LabProcess:
         directory = root / node.address.name
         command = ["nats-server", "-c", str(directory / "nats.config"), *node.arguments]
         started.add(directory)
@@ -142,9 +142,9 @@ def servers_in(runtime: Runtime) -> Iterator[set[Path]]:
             runtime.remove(each)
 
 
-def _process_of(command: tuple[str, ...]) -> Process:
+def _process_of(command: tuple[str, ...]) -> LabProcess:
     """Return the process of a container as this machine numbers it; one that does not exist if it has ended."""
     for number in (int(each.name) for each in Path("/proc").glob("[0-9]*")):
         if processes._command(number) == command and (fields := processes._stat(number)) is not None:
-            return Process(number, int(fields[processes._START_FIELD]), command)
-    return Process(1, -1, command)
+            return LabProcess(number, int(fields[processes._START_FIELD]), command)
+    return LabProcess(1, -1, command)

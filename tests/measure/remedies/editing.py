@@ -49,8 +49,10 @@ class Editor:
 
     def at_step(self, line: str, heading: str, remedy: dict[str, Any]) -> Edit:
         """Return who edits files at a step: as its line says, else as its heading or the title of the remedy does."""
-        telling = (text for text in (line, heading) if any(re.search(pattern, text) for pattern, _ in _CHANGES))
-        words = next(telling, remedy["title"])
+        reporting_activity = (
+            text for text in (line, heading) if any(re.search(pattern, text) for pattern, _ in _CHANGES)
+        )
+        words = next(reporting_activity, remedy["title"])
         return lambda host, path: self.edit(words, host, path)
 
     def edit(self, title: str, host: str, path: Path) -> str:

@@ -14,7 +14,7 @@ from nats.aio.client import Client
 
 from symphony_doctor.formats.nats import jwt_make
 from symphony_doctor.formats.nats.jwt import JetStreamLimits
-from symphony_doctor.formats.nats.nkey import Kind, create_seed, public_of_seed
+from symphony_doctor.formats.nats.nkey import NkeyKind, create_seed, public_of_seed
 from symphony_doctor.lab import buckets, control, layout, leadership, sample_data
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.lab.errors import LabError
@@ -358,7 +358,7 @@ async def delete_account(lab: Lab, account: str) -> None:
 async def signing_key_retired(lab: Lab) -> None:
     """Replace the signing key in the operator JWT of all nodes, and restart them."""
     own = lab.keys.identity
-    new = create_seed(Kind.OPERATOR)
+    new = create_seed(NkeyKind.OPERATOR)
     claims = jwt_make.operator_claims(
         public_of_seed(own.operator_seed),
         "symphony",

@@ -24,7 +24,7 @@ from msgspec import Struct
 
 from symphony_doctor.lab import layout, startup
 from symphony_doctor.lab.cluster import Lab
-from symphony_doctor.lab.state import NodeState
+from symphony_doctor.lab.state import LabNodeState
 
 EDITS = "# Edit "
 """What an instruction for the person at the editor begins with."""
@@ -89,7 +89,7 @@ class Hosts:
     edit: Edit = lambda _host, path: f"{path.name} is left as it is"
     starts: dict[str, float] = field(default_factory=dict)
     """when each server was last started, by the monotonic clock"""
-    everyone: dict[str, NodeState] = field(default_factory=dict)
+    everyone: dict[str, LabNodeState] = field(default_factory=dict)
     """all machines, those included that a fault removes from the cluster"""
 
     _removed: set[str] = field(default_factory=set)
@@ -216,7 +216,7 @@ class Hosts:
             # an instance that starts serves its UI port, is healthy, and counts its nodes anew
             state.degraded = False
             self.lab.state.reported_replicas = None
-            if not any(each.alive for each in startup.uis(self.lab.state)):
+            if not any(each.alive for each in startup.ui_processes(self.lab.state)):
                 self.lab.state.helpers += startup.start_uis(self.lab.root, self.lab.state)
             self.lab.save()
         return 0, ""

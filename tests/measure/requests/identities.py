@@ -8,7 +8,7 @@ import time
 from typing import Any
 
 from symphony_doctor.formats.nats import jwt_make
-from symphony_doctor.formats.nats.nkey import Kind, create_seed, public_of_seed
+from symphony_doctor.formats.nats.nkey import NkeyKind, create_seed, public_of_seed
 
 from .baselines import Plan
 
@@ -22,8 +22,10 @@ class Identities:
     def __init__(self, operator_seed: str) -> None:
         number = next(_NUMBERS)
         self.names = {"account": f"team{number}", "provider": f"vendor{number}", "user": f"extension{number}"}
-        self._seeds = {f"@{name}": create_seed(Kind.ACCOUNT) for name in ("account", "provider", "signer", "stranger")}
-        self._seeds |= {f"@{name}": create_seed(Kind.USER) for name in ("user", "admin", "stranger-user")}
+        self._seeds = {
+            f"@{name}": create_seed(NkeyKind.ACCOUNT) for name in ("account", "provider", "signer", "stranger")
+        }
+        self._seeds |= {f"@{name}": create_seed(NkeyKind.USER) for name in ("user", "admin", "stranger-user")}
         self._placeholders = {name: public_of_seed(seed) for name, seed in self._seeds.items()}
         self._placeholders |= {f"@{role}-name": name for role, name in self.names.items()}
         self._seeds["@operator"] = operator_seed

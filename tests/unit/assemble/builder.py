@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 from msgspec.structs import replace
 
-from symphony_doctor.assemble import Scope, assemble
+from symphony_doctor.assemble import RunScope, assemble
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.configuration import Listen, NatsConfig, RouteAddress
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
@@ -17,8 +17,8 @@ from symphony_doctor.testing import NOW, healthy
 
 SILENT = Missing.of(Reason.NO_RESPONSE, "node:4222")
 REFUSED = Missing.of(Reason.REFUSED, "node:4222")
-EVERYTHING = Scope(network=True, credentials=True, files=True)
-OFFLINE = Scope(network=False, credentials=False, files=True)
+EVERYTHING = RunScope(network=True, credentials=True, files=True)
+OFFLINE = RunScope(network=False, credentials=False, files=True)
 
 
 def nodes(count: int = 3) -> tuple[Node, ...]:
@@ -80,7 +80,7 @@ def configured(
     return files(node, nats_config=Seen(replace(config, cluster=cluster), config.path))
 
 
-def assembled(observations: Iterable[Observation], scope: Scope = EVERYTHING) -> Cluster:
+def assembled(observations: Iterable[Observation], scope: RunScope = EVERYTHING) -> Cluster:
     """Assemble, in the order given and in the opposite one: the same must come of it."""
     every = list(observations)
     cluster = assemble(every, NOW, scope)

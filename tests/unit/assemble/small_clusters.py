@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from symphony_doctor.assemble import Scope, assemble
+from symphony_doctor.assemble import RunScope, assemble
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.configuration import Listen, RouteAddress
 from symphony_doctor.model.evidence import NOT_ASKED, Missing, Reason, Seen
@@ -85,7 +85,7 @@ def probe(address: str, name: str | None) -> RouteProbe:
 
 def cluster(*observations: Observation, network: bool = True, credentials: bool = True) -> Cluster:
     """Assemble, and see that the order of what was observed does not matter."""
-    scope = Scope(network=network, credentials=credentials, files=True)
+    scope = RunScope(network=network, credentials=credentials, files=True)
     made = assemble(observations, NOW, scope)
     assert assemble(tuple(reversed(observations)), NOW, scope) == made
     return made

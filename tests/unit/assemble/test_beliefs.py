@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.assemble import Scope
+from symphony_doctor.assemble import RunScope
 from symphony_doctor.model.cluster import Node
-from symphony_doctor.model.evidence import NOT_ASKED, Missing, Reason, Seen, State
+from symphony_doctor.model.evidence import NOT_ASKED, EvidenceState, Missing, Reason, Seen
 from symphony_doctor.model.identity import Located
 from symphony_doctor.model.jetstream import MetaPeer
 from symphony_doctor.model.raft import peer_id
@@ -21,11 +21,11 @@ from .builder import OFFLINE, REFUSED, SILENT, answers, assembled, configured, f
 OTHER = "O" + "Z" * 55
 
 
-def node2(*observations: object, scope: Scope | None = None) -> Node:
+def node2(*observations: object, scope: RunScope | None = None) -> Node:
     """The second node of what comes of observations of the second, and all of the others."""
     one, _, three = nodes()
     every = [files(one), answers(one), files(three), answers(three), *observations]
-    found = assembled(every, scope or Scope(network=True, credentials=True, files=True)).node("node2")  # type: ignore[arg-type]
+    found = assembled(every, scope or RunScope(network=True, credentials=True, files=True)).node("node2")  # type: ignore[arg-type]
     assert found is not None
     return found
 
@@ -52,7 +52,7 @@ def test_the_file_where_no_server_answers() -> None:
 def test_a_file_that_is_not_there_tells_nothing() -> None:
     """A missing nats.config is no configuration without an operator: what it would say is not known."""
     _, two, _ = nodes()
-    gone = Missing(State.ABSENT, "/node2/nats.config does not exist", "/node2/nats.config")
+    gone = Missing(EvidenceState.ABSENT, "/node2/nats.config does not exist", "/node2/nats.config")
     cluster = assembled([files(two, nats_config=gone)], OFFLINE)
     for evidence in (cluster.nodes[0].operator, cluster.nodes[0].preload, cluster.nodes[0].jetstream_enabled):
         assert isinstance(evidence, Missing)
@@ -88,10 +88,10 @@ def test_streams_of_the_server_before_its_directories() -> None:
     assert {stream.state is None for stream in alone.streams.get()} == {True}
 
 
-DROPPED = Missing(State.TIMED_OUT, "it does not answer a connection: down, or a firewall drops it")
+DROPPED = Missing(EvidenceState.TIMED_OUT, "it does not answer a connection: down, or a firewall drops it")
 
 
-def by_way(node: Node, state: State) -> ServerAnswers:
+def by_way(node: Node, state: EvidenceState) -> ServerAnswers:
     """What comes of asking a server by way of one that lists a route to it."""
     why = Missing(state, "VARZ")
     return replace(silent(node, why), address="", directory=None, greeting=NOT_ASKED, routed_as=node.name)
@@ -119,7 +119,7 @@ class TestRunning:
     def test_down_when_it_keeps_silent_by_way_of_its_routes(self) -> None:
         """A host that drops all packets: the others list their routes to it for minutes."""
         _, two, _ = nodes()
-        found = node2(files(two), silent(two, DROPPED), by_way(two, State.TIMED_OUT))
+        found = node2(files(two), silent(two, DROPPED), by_way(two, EvidenceState.TIMED_OUT))
         assert found.is_down
         assert found.running.get().how == DROPPED.why
 
@@ -128,12 +128,12 @@ class TestRunning:
         _, two, _ = nodes()
         config = replace(two.nats_config.get(), system_account=Located(USER, "nats.config:9"))
         for given in ([], [files(two, nats_config=Seen(config, "nats.config"))]):
-            assert node2(*given, silent(two, DROPPED), by_way(two, State.UNREACHABLE)).is_up
+            assert node2(*given, silent(two, DROPPED), by_way(two, EvidenceState.UNREACHABLE)).is_up
 
     def test_down_when_the_route_of_the_system_account_to_it_was_given_up(self) -> None:
         """Seconds after a host began to drop all packets nobody answers for it; its other routes are listed still."""
         _, two, _ = nodes()
-        assert node2(files(two), silent(two, DROPPED), by_way(two, State.UNREACHABLE)).is_down
+        assert node2(files(two), silent(two, DROPPED), by_way(two, EvidenceState.UNREACHABLE)).is_down
 
     def test_down_when_it_is_a_peer_of_the_meta_group_and_nobody_answers_for_it(self) -> None:
         """Without files the meta group tells that it has the same system account."""
@@ -141,8 +141,8 @@ class TestRunning:
         group = one.meta_group.get()
         group = replace(group, peers=tuple(MetaPeer(peer_id(name), name) for name in ("node2", "node3")))
         known = answers(one, meta_group=Seen(group, "RAFTZ"))
-        unanswered = (replace(silent(two, DROPPED), directory=None), by_way(two, State.UNREACHABLE))
-        found = assembled([known, answers(three), *unanswered], Scope(network=True, credentials=True)).node("node2")
+        unanswered = (replace(silent(two, DROPPED), directory=None), by_way(two, EvidenceState.UNREACHABLE))
+        found = assembled([known, answers(three), *unanswered], RunScope(network=True, credentials=True)).node("node2")
         assert found is not None
         assert found.is_down
 
@@ -155,7 +155,7 @@ class TestRunning:
     def test_up_by_a_route_where_no_address_is_known(self) -> None:
         """Silence by way of routes alone may have any reason."""
         _, two, _ = nodes()
-        assert node2(by_way(two, State.TIMED_OUT)).is_up
+        assert node2(by_way(two, EvidenceState.TIMED_OUT)).is_up
 
     def test_not_known_when_nothing_answers_from_here(self) -> None:
         """From a machine that reaches no node nothing is known to be down."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.api import Listeners, Missing, Seen, State
+from symphony_doctor.api import EvidenceState, Listeners, Missing, Seen
 from symphony_doctor.assemble.addresses import RouteMap
 from symphony_doctor.assemble.listeners import listeners_of
 from symphony_doctor.model.cluster import Node
@@ -13,8 +13,8 @@ from symphony_doctor.model.configuration import Listen
 from symphony_doctor.testing import healthy
 
 NO_ROUTES = RouteMap({}, {}, (), {})
-NOT_ASKED = Missing(State.NOT_ASKED, "no --node directory")
-NO_ANSWER = Missing(State.NOT_ASKED, "no system-account credentials")
+NOT_ASKED = Missing(EvidenceState.NOT_ASKED, "no --node directory")
+NO_ANSWER = Missing(EvidenceState.NOT_ASKED, "no system-account credentials")
 
 
 def node() -> Node:
@@ -48,7 +48,7 @@ def test_a_port_that_is_no_number_is_not_taken_for_the_default() -> None:
     config = replace(node().symphony_config.get(), ui_port=None)
     found = heard(replace(node(), symphony_config=Seen(config, "s"))).ui
     assert isinstance(found, Missing)
-    assert found.state is State.UNREADABLE
+    assert found.state is EvidenceState.UNREADABLE
 
 
 def test_a_node_without_a_websocket_block_has_no_such_port() -> None:
@@ -68,8 +68,8 @@ def test_files_alone_and_servers_alone() -> None:
     assert [port.get() for port in (servers.websocket, servers.client)] == [9222, 4222]
 
 
-@pytest.mark.parametrize("state", [State.DENIED, State.ABSENT])
-def test_what_could_not_be_read_is_no_absence(state: State) -> None:
+@pytest.mark.parametrize("state", [EvidenceState.DENIED, EvidenceState.ABSENT])
+def test_what_could_not_be_read_is_no_absence(state: EvidenceState) -> None:
     lost = Missing(state, "nats.config")
     of = replace(node(), server=NO_ANSWER, symphony_config=lost, nats_config=lost)
     found = listeners_of(of, of.server_name, NO_ROUTES)

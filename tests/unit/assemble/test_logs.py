@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from symphony_doctor.assemble.logs import with_logs
 from symphony_doctor.errors import UsageError
 from symphony_doctor.model.cluster import Node
-from symphony_doctor.model.evidence import NOT_ASKED, Missing, Seen, State
+from symphony_doctor.model.evidence import NOT_ASKED, EvidenceState, Missing, Seen
 from symphony_doctor.model.log import Log
 from symphony_doctor.sources.observation import GivenLog
 from symphony_doctor.testing import NOW, healthy, log
@@ -90,8 +90,8 @@ def test_a_log_given_beside_the_nodes_own_adds_to_it() -> None:
 
 
 def test_a_log_that_was_asked_for_and_cannot_be_read_is_missed() -> None:
-    late = GivenLog("node1", "late.txt", Missing(State.TIMED_OUT, "not read in time"))
+    late = GivenLog("node1", "late.txt", Missing(EvidenceState.TIMED_OUT, "not read in time"))
     for order in ((late, given(silent(), name="node1")), (given(silent(), name="node1"), late)):
         (node, *_) = with_logs(nodes(), order)
         assert isinstance(node.log, Missing)
-        assert node.log.state is State.TIMED_OUT
+        assert node.log.state is EvidenceState.TIMED_OUT

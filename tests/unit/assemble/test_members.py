@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from symphony_doctor.assemble.members import _is_path_of
-from symphony_doctor.model.evidence import Missing, Seen, State
+from symphony_doctor.model.evidence import EvidenceState, Missing, Seen
 from symphony_doctor.model.policy import replicas_wanted
 from symphony_doctor.sources.observation import Observation, RouteProbe, ServerAnswers
 from symphony_doctor.testing import healthy, judge
@@ -175,17 +175,17 @@ def test_servers_that_answer_make_the_size_of_the_policy() -> None:
 
 def gone(name: str, server: str) -> tuple[Observation, ...]:
     """Give a host that drops all packets: its directory is not read, and the others still list a route to it."""
-    lost = Missing(State.UNREACHABLE, "ssh: connect to host: Connection timed out")
+    lost = Missing(EvidenceState.UNREACHABLE, "ssh: connect to host: Connection timed out")
     unread = replace(
         files(3, "node3", directory=name),
         symphony_config=lost, nats_config=lost, account_files=lost, stream_directories=lost,
     )  # fmt: skip
-    silence = Missing(State.TIMED_OUT, "VARZ")
+    silence = Missing(EvidenceState.TIMED_OUT, "VARZ")
     return unread, ServerAnswers("", server=silence, routes=silence, routed_as=server)
 
 
 def test_a_host_that_is_gone_is_one_node_though_the_others_still_have_a_route_to_it() -> None:
-    dropped = RouteProbe("node3:6222", Missing(State.TIMED_OUT, "it does not answer a connection"))
+    dropped = RouteProbe("node3:6222", Missing(EvidenceState.TIMED_OUT, "it does not answer a connection"))
     two = [made for name in ("node1", "node2") for made in (files(3, name), answers(3, name))]
 
     found = cluster(*two, *gone("ssh://op@third/srv", "node3"), dropped)
@@ -199,7 +199,7 @@ def test_a_host_that_is_gone_is_one_node_though_the_others_still_have_a_route_to
 
 def test_a_silent_server_more_than_directories_that_were_not_read_is_one_more_node() -> None:
     two = [made for name in ("node1", "node2") for made in (files(4, name), answers(4, name))]
-    silence = Missing(State.TIMED_OUT, "VARZ")
+    silence = Missing(EvidenceState.TIMED_OUT, "VARZ")
 
     found = cluster(
         *two,
@@ -212,7 +212,7 @@ def test_a_silent_server_more_than_directories_that_were_not_read_is_one_more_no
 
 def _unread(name: str) -> Observation:
     """A directory whose nats.config is gone: it tells neither a server's name nor its address."""
-    gone = Missing(State.ABSENT, f"/{name}/nats.config does not exist")
+    gone = Missing(EvidenceState.ABSENT, f"/{name}/nats.config does not exist")
     return replace(files(3, name), nats_config=gone)
 
 

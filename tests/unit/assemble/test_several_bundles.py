@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import itertools
 
-from symphony_doctor.assemble import Scope, assemble
-from symphony_doctor.model.evidence import Missing, Reason, Seen, State
+from symphony_doctor.assemble import RunScope, assemble
+from symphony_doctor.model.evidence import EvidenceState, Missing, Reason, Seen
 from symphony_doctor.model.server import RouteGreeting
 from symphony_doctor.sources.observation import NodeFiles, Observation, ResolverPack, RouteProbe
 from symphony_doctor.testing import NOW, OPERATOR, SYSTEM, healthy, token
@@ -31,7 +31,7 @@ def test_an_address_that_one_of_them_cannot_reach_is_unreachable_and_still_that_
     answer = Seen(RouteGreeting("node2", "Nnode2", "c"), "node2:6222")
     probes = (RouteProbe("node2:6222", answer), RouteProbe("node2:6222", LOST))
     snapshots = {
-        assemble([*files(), *order], NOW, Scope(credentials=False)) for order in itertools.permutations(probes)
+        assemble([*files(), *order], NOW, RunScope(credentials=False)) for order in itertools.permutations(probes)
     }
     assert len(snapshots) == 1
     (cluster,) = snapshots
@@ -44,6 +44,6 @@ def test_an_address_that_one_of_them_cannot_reach_is_unreachable_and_still_that_
 
 def test_what_one_of_them_was_told_of_all_accounts_is_believed() -> None:
     reported = ResolverPack(Seen((token("account", SYSTEM, OPERATOR),), "CLAIMS.PACK"))
-    packs = (ResolverPack(Missing(State.TIMED_OUT, "no answer")), reported)
-    snapshots = {assemble([*files(), *order], NOW, Scope()) for order in itertools.permutations(packs)}
-    assert snapshots == {assemble([*files(), reported], NOW, Scope())}
+    packs = (ResolverPack(Missing(EvidenceState.TIMED_OUT, "no answer")), reported)
+    snapshots = {assemble([*files(), *order], NOW, RunScope()) for order in itertools.permutations(packs)}
+    assert snapshots == {assemble([*files(), reported], NOW, RunScope())}

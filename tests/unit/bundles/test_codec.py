@@ -16,7 +16,7 @@ from msgspec.structs import fields
 from symphony_doctor.bundles.codec import CodecError, codec
 from symphony_doctor.model.access import RefusedLogin, UsedAccess
 from symphony_doctor.model.cluster import Node
-from symphony_doctor.model.evidence import Missing, Seen, State
+from symphony_doctor.model.evidence import EvidenceState, Missing, Seen
 from symphony_doctor.model.jetstream import StreamListing
 from symphony_doctor.sources.observation import (
     BackupDirectory,
@@ -67,7 +67,7 @@ def test_what_healthy_clusters_give_comes_back_equal(size: int) -> None:
             assert repr(decoded) == repr(each), "assemble sorts by it"
 
 
-missing = st.builds(Missing, st.sampled_from(State), st.text(), st.text())
+missing = st.builds(Missing, st.sampled_from(EvidenceState), st.text(), st.text())
 
 
 @st.composite
@@ -177,7 +177,7 @@ def test_what_has_two_parts_comes_back_with_two_alone(document: object) -> None:
 
 
 def test_the_parts_of_a_pair_are_written_each_in_its_way() -> None:
-    assert codec(tuple[str, State]).encode(("x", State.UNREADABLE)) == ["x", "unreadable"]
+    assert codec(tuple[str, EvidenceState]).encode(("x", EvidenceState.UNREADABLE)) == ["x", "unreadable"]
 
 
 def test_a_frozenset_has_one_spelling() -> None:

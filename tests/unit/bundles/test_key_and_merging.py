@@ -13,15 +13,15 @@ from symphony_doctor.bundles.key import bundle_key, key_name
 from symphony_doctor.bundles.manifest import KIND, SCHEMA, Manifest, is_safe_name
 from symphony_doctor.bundles.write import clean, fit
 from symphony_doctor.errors import InputError
-from symphony_doctor.formats.nats.nkey import Kind, create_seed, encode_seed
+from symphony_doctor.formats.nats.nkey import NkeyKind, create_seed, encode_seed
 from symphony_doctor.formats.secrets.document_texts import Form
-from symphony_doctor.model.evidence import Missing, State
+from symphony_doctor.model.evidence import EvidenceState, Missing
 from symphony_doctor.secrets.redaction import Secrets
-from symphony_doctor.sources.bundle import Bundle, merged
+from symphony_doctor.sources.bundle import Bundle, merge_bundles
 from symphony_doctor.sources.observation import NodeFiles, Observation, ServerAnswers, Snapshot
 from symphony_doctor.workflows.bundle import write_bundle
 
-LOST = Missing(State.ABSENT, "not there")
+LOST = Missing(EvidenceState.ABSENT, "not there")
 MANIFEST = Manifest(KIND, SCHEMA, "0", 1.0, "host", "key", (), ())
 
 
@@ -45,8 +45,8 @@ def files(directory: str) -> NodeFiles:
 
 
 def test_nodes_that_share_the_operators_seed_share_the_key() -> None:
-    seed = create_seed(Kind.OPERATOR)
-    other = create_seed(Kind.OPERATOR)
+    seed = create_seed(NkeyKind.OPERATOR)
+    other = create_seed(NkeyKind.OPERATOR)
     one = bundle_key([f'{{"a": "{seed}"}}'])
     two = bundle_key([f"uiport 8081 {seed}", "nothing"])
     assert one == two
@@ -56,7 +56,7 @@ def test_nodes_that_share_the_operators_seed_share_the_key() -> None:
 
 
 def test_without_a_seed_every_key_is_another() -> None:
-    account = create_seed(Kind.ACCOUNT)
+    account = create_seed(NkeyKind.ACCOUNT)
     assert bundle_key([account]) != bundle_key([account])
     assert key_name(bundle_key([])) != key_name(bundle_key([]))
 
@@ -64,7 +64,7 @@ def test_without_a_seed_every_key_is_another() -> None:
 def test_the_same_directory_on_two_machines_is_two_nodes() -> None:
     one = bundle("n1", files("/opt/symphony"), ServerAnswers("h:1", "/opt/symphony"))
     two = bundle("n2", files("/opt/symphony"), files("/srv/other"))
-    found = [getattr(each, "directory", None) for each in merged([one, two]).observations]
+    found = [getattr(each, "directory", None) for each in merge_bundles([one, two]).observations]
     assert found == [
         "n1.tar.gz#bundle:/opt/symphony",
         "n1.tar.gz#bundle:/opt/symphony",
@@ -75,7 +75,7 @@ def test_the_same_directory_on_two_machines_is_two_nodes() -> None:
 
 def test_two_bundles_of_one_node_are_refused() -> None:
     with pytest.raises(InputError, match=r"both from /opt/symphony on n1\. Use only the newer one"):
-        merged([bundle("n1-old", files("/opt/symphony")), bundle("n1-new", files("/opt/symphony"), at=2.0)])
+        merge_bundles([bundle("n1-old", files("/opt/symphony")), bundle("n1-new", files("/opt/symphony"), at=2.0)])
 
 
 @pytest.mark.parametrize(
@@ -90,7 +90,7 @@ def test_two_bundles_of_one_node_are_refused() -> None:
 def test_what_was_asked_for_is_what_any_of_them_asked(
     one: tuple[bool, bool], two: tuple[bool, bool], expected: tuple[bool, bool]
 ) -> None:
-    joined = merged(
+    joined = merge_bundles(
         [
             bundle("n1", network=one[0], credentials=one[1]),
             bundle("n2", network=two[0], credentials=two[1], at=5.0),
@@ -166,7 +166,7 @@ def test_a_secret_in_the_name_of_a_file_and_in_the_manifest_is_masked(tmp_path: 
 
 
 def test_a_seed_that_nobody_registered_is_masked() -> None:
-    seed = encode_seed(Kind.USER, bytes(range(32)))
+    seed = encode_seed(NkeyKind.USER, bytes(range(32)))
     files, _ = clean([BundleFile("report.json", f'{{"a": "{seed}"}}'.encode())], Secrets(bytes(range(32))))
     assert seed.encode() not in files[0].content
 

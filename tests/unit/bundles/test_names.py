@@ -17,7 +17,7 @@ from symphony_doctor.formats.nats import nkey
 from symphony_doctor.formats.nats.config.option_kinds import BLOCKS, RESOLVER, TOP
 from symphony_doctor.model.certificate import Certificate
 from symphony_doctor.model.configuration import Setting
-from symphony_doctor.model.evidence import Missing, Reason, State
+from symphony_doctor.model.evidence import EvidenceState, Missing, Reason
 from symphony_doctor.model.policy import SYSTEM_BUCKETS
 from symphony_doctor.model.raft import peer_id
 from symphony_doctor.sources.bundle import read_bundle
@@ -311,11 +311,11 @@ def test_peers_are_known_by_a_hash_of_their_pseudonym() -> None:
 
 def test_public_keys_are_other_valid_keys() -> None:
     """Who has a bundle of the company, or credentials that it gave out, would know it by them."""
-    key = nkey.public_of_seed(nkey.create_seed(nkey.Kind.ACCOUNT))
+    key = nkey.public_of_seed(nkey.create_seed(nkey.NkeyKind.ACCOUNT))
     names = Pseudonyms(KEY, ())
     shown = names.name(key)
     assert shown != key
-    assert nkey.is_public(shown, nkey.Kind.ACCOUNT)
+    assert nkey.is_public(shown, nkey.NkeyKind.ACCOUNT)
     assert names.text(f"/srv/accounts/{key}.jwt refused") == f"/srv/accounts/{shown}.jwt refused"
 
 
@@ -415,7 +415,9 @@ def test_missing_evidence_keeps_its_reason_and_loses_its_names() -> None:
         Missing.of(Reason.STREAM_LEADER_CHANGED, "JSZ", name="KV_acme_orders"),
         Missing.of(Reason.UNREACHABLE, "db.acme.com:4222", "host is down"),
         Missing.of(Reason.LACKS, "/home/jane/nats.config", "websocket block", "nats.config"),
-        Missing(State.UNREACHABLE, "EOF", "JSZ", Reason.CONNECTION_LOST, part="the streams of 3 of 10 accounts"),
+        Missing(
+            EvidenceState.UNREACHABLE, "EOF", "JSZ", Reason.CONNECTION_LOST, part="the streams of 3 of 10 accounts"
+        ),
     )
     found = Pseudonyms(KEY, every).of(every)
     assert [each.reason for each in found] == [each.reason for each in every]

@@ -6,7 +6,7 @@ import pytest
 
 from symphony_doctor.bundles.codec import codec
 from symphony_doctor.legacy.bundles import upgrade
-from symphony_doctor.model.evidence import Missing, Reason, State
+from symphony_doctor.model.evidence import EvidenceState, Missing, Reason
 
 OLD = {
     "streams": [
@@ -138,7 +138,7 @@ def read(state: str, why: str, where: str = "") -> object:
             "unreachable",
             "1,200 of 3,000 accounts were read: JSZ: the connection was lost (EOF)",
             SYSTEM,
-            Missing(State.UNREACHABLE, "EOF", "JSZ", Reason.CONNECTION_LOST, part="1,200 of 3,000 accounts"),
+            Missing(EvidenceState.UNREACHABLE, "EOF", "JSZ", Reason.CONNECTION_LOST, part="1,200 of 3,000 accounts"),
         ),
         ("absent", "no TLS there", AT, Missing.of(Reason.NO_TLS, AT)),
         ("absent", "/opt/a b/nats.config does not exist", "", Missing.of(Reason.NOT_FOUND, "/opt/a b/nats.config")),
@@ -155,14 +155,19 @@ def read(state: str, why: str, where: str = "") -> object:
             Missing.of(Reason.NOT_SYSTEM_ACCOUNT, AT, "account A", "lab.creds"),
         ),
         # another sentence, and a known one with a state that it never had, stay as they are
-        ("absent", "no network", AT, Missing(State.ABSENT, "no network", AT)),
+        ("absent", "no network", AT, Missing(EvidenceState.ABSENT, "no network", AT)),
         (
             "unreachable",
             "the proxy refused the connection",
             AT,
-            Missing(State.UNREACHABLE, "the proxy refused the connection", AT),
+            Missing(EvidenceState.UNREACHABLE, "the proxy refused the connection", AT),
         ),
-        ("not asked", f"{AT} refuses connections", AT, Missing(State.NOT_ASKED, f"{AT} refuses connections", AT)),
+        (
+            "not asked",
+            f"{AT} refuses connections",
+            AT,
+            Missing(EvidenceState.NOT_ASKED, f"{AT} refuses connections", AT),
+        ),
     ],
 )
 def test_up_to_schema_3_missing_evidence_held_a_sentence(state: str, why: str, where: str, expected: Missing) -> None:

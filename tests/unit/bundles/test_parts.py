@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.bundles.answers import Answers
 from symphony_doctor.bundles.files import BundleFile
-from symphony_doctor.bundles.manifest import KIND, FileEntry, Manifest, Omitted
+from symphony_doctor.bundles.manifest import KIND, FileEntry, Manifest, OmittedFile
 from symphony_doctor.bundles.mask_report import mask_report
 from symphony_doctor.bundles.pseudonyms import Pseudonyms
 from symphony_doctor.commands.bundle import content_lines
@@ -146,7 +146,7 @@ def test_a_bundle_is_shown_as_a_tree_with_sizes_and_origins() -> None:
         FileEntry("nodes/n1/log.txt", 20, "0", "/opt/nats.log"),
         FileEntry("nodes/n1/streams.txt", 5, "0"),
     )
-    left = (Omitted("nodes/n1/log-tail.txt", 9, "--max-size"), Omitted("answers", 0, "--exclude answers"))
+    left = (OmittedFile("nodes/n1/log-tail.txt", 9, "--max-size"), OmittedFile("answers", 0, "--exclude answers"))
     lines = list(content_lines(Manifest(KIND, 1, "0.1", 0.0, "h", "k", ("n1",), files, left)))
     assert lines[2:] == [
         "            25  nodes/",

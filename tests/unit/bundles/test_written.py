@@ -27,12 +27,12 @@ from symphony_doctor.bundles.manifest import (
 from symphony_doctor.bundles.mask_report import mask_report
 from symphony_doctor.bundles.write import fit, pack
 from symphony_doctor.errors import InputError
-from symphony_doctor.formats.nats.nkey import Kind, encode_seed
+from symphony_doctor.formats.nats.nkey import NkeyKind, encode_seed
 from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.workflows.bundle import write_bundle
 
 EMPTY = Manifest(KIND, SCHEMA, "0", 1.0, "host", "key", (), ())
-ONE, TWO = (encode_seed(Kind.OPERATOR, bytes([number] * 32)) for number in (1, 2))
+ONE, TWO = (encode_seed(NkeyKind.OPERATOR, bytes([number] * 32)) for number in (1, 2))
 
 
 def test_a_key_is_the_same_in_every_version() -> None:

@@ -11,7 +11,7 @@ import pytest
 from msgspec.structs import replace
 
 from symphony_doctor.changes import safety_net
-from symphony_doctor.changes.session import Change, GateRefused
+from symphony_doctor.changes.session import ConfirmedChange, GateRefused
 from symphony_doctor.errors import NotDoneError
 from symphony_doctor.model import timing
 from symphony_doctor.model.command import Operation
@@ -116,8 +116,8 @@ with_all_tools = pytest.mark.parametrize("tools", TOOLS)
 
 @pytest.fixture
 def node(tmp_path, monkeypatch, tools):
-    monkeypatch.setattr(timing, "ORPHAN_SWEEP", 0.0)
-    monkeypatch.setattr(safety_net, "_SWEEP_SECONDS", 0.0)
+    monkeypatch.setattr(timing, "ORPHAN_CLEANUP", 0.0)
+    monkeypatch.setattr(safety_net, "_ORPHAN_CLEANUP_SECONDS", 0.0)
     monkeypatch.setattr(services, "ENDING_SECONDS", 0.0)
     return Node(tmp_path, install_tools(tools, tmp_path / "programs"))
 
@@ -186,7 +186,7 @@ def test_the_linked_restore_point_of_an_earlier_release_does_not_replace_a_copy(
     (kept / "msgs/9.blk").unlink()
     (kept / "msgs/9.blk").hardlink_to(node.stream / "msgs/9.blk")
     node.lose_meta_group()
-    asyncio.run(Change(node.session).keep_streams(node.shell))
+    asyncio.run(ConfirmedChange(node.session).keep_streams(node.shell))
     assert sorted((copy / "msgs/9.blk").stat().st_nlink for copy in node.kept) == [1, 2]
 
 
@@ -282,7 +282,7 @@ def test_a_stream_that_a_client_creates_over_unequal_directories_stays_kept(node
 def test_a_node_whose_files_were_not_read_in_time_counts_as_changed(node):
     unread = Missing.of(Reason.READ_TIMED_OUT)
     node.cluster = changed(node.cluster, "node2", store=unread, nats_config=unread)
-    asyncio.run(Change(node.session).start(node.shell, OUTAGE))
+    asyncio.run(ConfirmedChange(node.session).start(node.shell, OUTAGE))
     assert [content_of(copy) for copy in node.kept] == [FILES]
 
 
@@ -290,7 +290,7 @@ def test_a_container_that_has_no_shell_while_it_is_down_is_started(node, monkeyp
     monkeypatch.setattr(safety_net, "is_container", lambda _: True)
     monkeypatch.setattr(NodeShell, "exists", AsyncMock(side_effect=NodeFailed("the container is not running")))
     node.cluster = without(node.cluster, "node2")
-    asyncio.run(Change(node.session).start(node.shell, OUTAGE))
+    asyncio.run(ConfirmedChange(node.session).start(node.shell, OUTAGE))
     assert node.actions == ["start"]
 
 
@@ -313,7 +313,7 @@ def test_the_next_start_compares_the_copy_of_an_interrupted_one(node):
 
 def test_the_next_restart_compares_the_copy_of_an_interrupted_one(node):
     node.lose_meta_group()
-    asyncio.run(Change(node.new_session()).keep_streams(node.shell))
+    asyncio.run(ConfirmedChange(node.new_session()).keep_streams(node.shell))
     with pytest.raises(NotDoneError, match="deleted data"):
         node.restart(lambda: shutil.rmtree(node.stream))
     assert [content_of(copy) for copy in node.kept] == [FILES]
@@ -329,7 +329,7 @@ def test_a_risky_start_keeps_the_last_writes_of_a_server_that_is_shutting_down(n
     node.rename()
     with (node.stream / "msgs/11.blk").open("w") as block:
         block.write("buffered messages")
-        asyncio.run(Change(node.session).start(node.shell, OUTAGE))
+        asyncio.run(ConfirmedChange(node.session).start(node.shell, OUTAGE))
     assert node.actions == ["start"]
     assert [content_of(copy) for copy in node.kept] == [FILES | {"msgs/11.blk": "buffered messages"}]
 
@@ -337,7 +337,7 @@ def test_a_risky_start_keeps_the_last_writes_of_a_server_that_is_shutting_down(n
 def test_no_risky_start_is_queued_behind_a_server_that_does_not_end(node):
     node.rename()
     with (node.stream / "msgs/10.blk").open("a"):
-        asyncio.run(Change(node.session).start(node.shell, OUTAGE))
+        asyncio.run(ConfirmedChange(node.session).start(node.shell, OUTAGE))
     assert (node.actions, node.kept) == ([], [])
     assert "not started, because process" in node.session.said[-1]
 
@@ -364,7 +364,7 @@ def test_a_node_without_room_for_the_copy_is_not_stopped(node, name):
 def test_no_consent_starts_a_node_that_waits_for_its_store(node):
     (node.store.parent / UNFINISHED_COPY).touch()
     with pytest.raises(GateRefused, match="copy of its store is not complete"):
-        asyncio.run(Change(node.session).start(node.shell, OUTAGE))
+        asyncio.run(ConfirmedChange(node.session).start(node.shell, OUTAGE))
     assert node.actions == []
 
 
@@ -372,7 +372,7 @@ def test_no_second_server_starts_on_a_store_that_is_still_open(node):
     with (node.stream / "msgs/10.blk").open("a"):
         with pytest.raises(GateRefused, match=r"process \d+ still has its store open"):
             node.restart()
-        asyncio.run(Change(node.session).start(node.shell, OUTAGE))
+        asyncio.run(ConfirmedChange(node.session).start(node.shell, OUTAGE))
     assert node.actions == ["stop"]
 
 
@@ -393,7 +393,7 @@ def test_a_process_that_has_exited_ends_the_wait_with_its_masked_lines(node):
     node.cluster = without(node.cluster, "node2")
 
     async def scenario():
-        await Change(node.session).start(node.shell, OUTAGE)
+        await ConfirmedChange(node.session).start(node.shell, OUTAGE)
         await node.session.launches.require_running()
         with log.open("a", buffering=1) as output:
             output.write("no pattern knows nats://route:Hunter2Hunter2@node1:6222\n")

@@ -7,12 +7,12 @@ import pytest
 
 import symphony_doctor
 from symphony_doctor.changes.lock import locked
-from symphony_doctor.changes.session import GateRefused, Outdated
+from symphony_doctor.changes.session import ClusterChanged, GateRefused
 from symphony_doctor.errors import LockedError, UsageError
 from symphony_doctor.model.command import Operation
 from symphony_doctor.operations import services
 from symphony_doctor.operations.shell import NodeShell
-from symphony_doctor.safety.gate import Consent, Gate, Ground
+from symphony_doctor.safety.gate import AcceptedRisks, Gate, RefusalKind
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.testing import healthy
 from tests.support.sessions import NO_FINDINGS, FakeSession, without
@@ -46,12 +46,12 @@ def session_of(folder, *states):
 
 async def stop(session, name="node2"):
     async with session.change() as change:
-        await change.stop([session.shells[name]], Consent(pauses=True, unknown=True))
+        await change.stop([session.shells[name]], AcceptedRisks(pauses=True, unknown=True))
 
 
 @pytest.mark.parametrize(
     ("states", "error"),
-    [((WHOLE, WEAK), Outdated), ((WHOLE, WHOLE, WEAK), GateRefused), ((WEAK,), GateRefused)],
+    [((WHOLE, WEAK), ClusterChanged), ((WHOLE, WHOLE, WEAK), GateRefused), ((WEAK,), GateRefused)],
     ids=["during the prompt", "after the second diagnosis", "before the plan"],
 )
 def test_no_node_stops_after_another_one_has_failed(tmp_path, controlled, states, error):
@@ -98,16 +98,18 @@ CACHED = holding(WHOLE, stream("CACHE", ("node2",), 1, 9, storage="memory"))
 @pytest.mark.parametrize(
     ("planned", "now", "names", "is_gated", "grounds"),
     [
-        pytest.param(WHOLE, CACHED, ["node2"], True, {Ground.MEMORY}, id="new data in memory"),
+        pytest.param(WHOLE, CACHED, ["node2"], True, {RefusalKind.MEMORY}, id="new data in memory"),
         pytest.param(CACHED, CACHED, ["node2"], True, set(), id="a loss that the plan has named"),
-        pytest.param(WEAK, WEAK, ["node2"], False, {Ground.QUORUM}, id="an undo while another node is down"),
+        pytest.param(WEAK, WEAK, ["node2"], False, {RefusalKind.QUORUM}, id="an undo while another node is down"),
         pytest.param(WEAK, WEAK, ["node3"], False, set(), id="an undo on the node that is down"),
         pytest.param(WHOLE, WEAK, ["node3", "node2"], True, set(), id="a planned outage"),
     ],
 )
 def test_a_step_of_fix_has_only_the_consent_of_its_plan(planned, now, names, is_gated, grounds):
-    consent = Gate(planned).consent_to_step(names, is_gated=is_gated)
-    assert {each.ground for each in Gate(now).without_consent(names[-1:], Operation.STOP, consent)} == grounds
+    accepted_risks = Gate(planned).accepted_risks_of_step(names, is_gated=is_gated)
+    assert {
+        each.ground for each in Gate(now).unaccepted_refusals(names[-1:], Operation.STOP, accepted_risks)
+    } == grounds
 
 
 def test_only_the_frame_makes_a_change():

@@ -6,7 +6,7 @@ from functools import cache
 from pathlib import Path
 
 from symphony_doctor.api import Cluster, Finding, Listeners, Missing, Seen
-from symphony_doctor.model.report import Status
+from symphony_doctor.model.report import CheckStatus
 from symphony_doctor.testing import changed, healthy, judge
 from symphony_doctor.testing.load_balancers import behind
 
@@ -54,7 +54,7 @@ def location(path: str, target: str, more: str = "") -> str:
 HANDSHAKE = 'proxy_http_version 1.1; proxy_set_header Upgrade $http_upgrade; proxy_set_header Connection "upgrade";'
 
 
-def outcome(code: str, cluster: Cluster, *configurations: str | Missing) -> tuple[Status, str]:
+def outcome(code: str, cluster: Cluster, *configurations: str | Missing) -> tuple[CheckStatus, str]:
     result = judge(code, behind(cluster, *configurations)).result
     return result.status, result.reason
 

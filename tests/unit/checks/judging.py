@@ -9,13 +9,13 @@ from msgspec.structs import replace
 
 from symphony_doctor.engine.diagnose import diagnose
 from symphony_doctor.formats.logs.digest import LogDigest
-from symphony_doctor.formats.logs.lines import Clock
+from symphony_doctor.formats.logs.lines import LogClock
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.evidence import Evidence, Seen
 from symphony_doctor.model.finding import Finding
 from symphony_doctor.model.identity import Flaw
 from symphony_doctor.model.jetstream import JetStream, StreamState
-from symphony_doctor.model.report import Status
+from symphony_doctor.model.report import CheckStatus
 from symphony_doctor.testing import NOW, changed, installed_checks, judge, rebuilt
 
 
@@ -23,14 +23,14 @@ def silent(code: str, cluster: Cluster) -> bool:
     """Tell whether the check looked at everything and found nothing; what it said instead is in the failure."""
     outcome = judge(code, cluster)
     said = [(finding.title, finding.evidence) for finding in outcome.findings]
-    assert outcome.result.status is Status.PASSED, (outcome.result.status, outcome.result.reason, said)
+    assert outcome.result.status is CheckStatus.PASSED, (outcome.result.status, outcome.result.reason, said)
     return True
 
 
 def found(code: str, cluster: Cluster) -> tuple[Finding, ...]:
     """Return the check's findings, of which there must be some."""
     outcome = judge(code, cluster)
-    assert outcome.result.status is Status.FAILED, (outcome.result.status, outcome.result.reason)
+    assert outcome.result.status is CheckStatus.FAILED, (outcome.result.status, outcome.result.reason)
     return outcome.findings
 
 
@@ -43,7 +43,7 @@ def only(code: str, cluster: Cluster) -> Finding:
 def skipped(code: str, cluster: Cluster) -> str:
     """Return the reason for which the check decided nothing."""
     outcome = judge(code, cluster)
-    assert outcome.result.status is Status.SKIPPED, (outcome.result.status, outcome.findings)
+    assert outcome.result.status is CheckStatus.SKIPPED, (outcome.result.status, outcome.findings)
     return outcome.result.reason
 
 
@@ -53,7 +53,7 @@ def with_log(cluster: Cluster, *lines: tuple[float, str], node: str = "node2", t
         f"[7] {datetime.fromtimestamp(NOW - ago, UTC).strftime('%Y/%m/%d %H:%M:%S')} {line}\n" for ago, line in lines
     )
     reading = LogDigest("nats.log", lambda text: text)
-    reading.begin(f"/{node}/nats.log", 0, Clock(UTC))
+    reading.begin(f"/{node}/nats.log", 0, LogClock(UTC))
     reading.feed(text.encode())
     return changed(cluster, node, log=Seen(reading.result(truncated=truncated), f"/{node}/nats.log"))
 
@@ -100,9 +100,9 @@ def with_streams(cluster: Cluster, change: Callable[[str, StreamState], StreamSt
 def from_files(cluster: Cluster) -> Cluster:
     """Return the snapshot as a run with --offline has it: what only servers tell is not asked for."""
     from symphony_doctor.model.cluster import HeldStream, Kind
-    from symphony_doctor.model.evidence import Missing, State
+    from symphony_doctor.model.evidence import EvidenceState, Missing
 
-    offline = Missing(State.NOT_ASKED, "no network (--offline)")
+    offline = Missing(EvidenceState.NOT_ASKED, "no network (--offline)")
     live = (
         Kind.GREETING, Kind.SERVER, Kind.ROUTES, Kind.JETSTREAM, Kind.META_GROUP, Kind.HEALTH, Kind.RESOLVER_ACCOUNTS,
         Kind.RUNNING, Kind.LOST_CLIENTS,

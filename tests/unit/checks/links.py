@@ -7,7 +7,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from symphony_doctor.api import Cluster, ConfiguredRoute, MetaView, Missing, Node, Reason, Replica, Seen, peer_id
-from symphony_doctor.assemble import Scope, assemble
+from symphony_doctor.assemble import RunScope, assemble
 from symphony_doctor.model.server import RouteGreeting
 from symphony_doctor.sources.observation import NodeFiles, RouteProbe
 from symphony_doctor.testing import changed
@@ -61,7 +61,7 @@ def probed(tree: Tree, answering: dict[str, str], refused: tuple[str, ...] = ())
         for address, name in answering.items()
     ]
     probes += [RouteProbe(address, Missing.of(Reason.REFUSED, address)) for address in refused]
-    return assemble([*observed(*map(tree.directory, tree.names)), *probes], 0.0, Scope(credentials=False))
+    return assemble([*observed(*map(tree.directory, tree.names)), *probes], 0.0, RunScope(credentials=False))
 
 
 def serving(cluster: Cluster, *names: str, **fields: Any) -> Cluster:

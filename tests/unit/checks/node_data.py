@@ -6,7 +6,7 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from symphony_doctor.api import Cluster, Missing, Running, Seen, State
+from symphony_doctor.api import Cluster, EvidenceState, Missing, Running, Seen
 from symphony_doctor.lab.identity import create_identity
 from symphony_doctor.lab.layout import write_node
 from symphony_doctor.model.cluster import Node
@@ -55,7 +55,7 @@ def holding(cluster: Cluster, node: str, name: str) -> Cluster:
 
 def down(cluster: Cluster, *names: str) -> Cluster:
     for name in names:
-        gone = Missing(State.UNREACHABLE, "its server is down")
+        gone = Missing(EvidenceState.UNREACHABLE, "its server is down")
         cluster = changed(
             cluster,
             name,

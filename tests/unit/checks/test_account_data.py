@@ -8,17 +8,17 @@ from msgspec.structs import replace
 from symphony_doctor.api import (
     Cluster,
     EvidenceEntry,
+    EvidenceState,
     Health,
     Kind,
     Missing,
     Risk,
     Seen,
     Severity,
-    State,
     Store,
     Subject,
 )
-from symphony_doctor.model.report import Status
+from symphony_doctor.model.report import CheckStatus
 from symphony_doctor.testing import NOW, OPERATOR, SYMPHONY, SYSTEM, USER, changed, healthy, judge, token, without
 
 from .judging import causes
@@ -32,7 +32,7 @@ def with_store(cluster: Cluster, name: str, *accounts: str) -> Cluster:
 
 def test_ac005_absent() -> None:
     """Every account with a directory is known, the system account's own included."""
-    assert judge("AC005", healthy()).result.status is Status.PASSED
+    assert judge("AC005", healthy()).result.status is CheckStatus.PASSED
 
 
 def test_ac005_near_miss_known_to_another_node() -> None:
@@ -50,7 +50,7 @@ def test_ac005_near_miss_no_account(name: str) -> None:
 def test_ac005_near_miss_a_node_was_not_asked() -> None:
     """An account that the node which was not looked at may know is not called unknown."""
     cluster = without(with_store(healthy(), "node1", GONE), Kind.ACCOUNTS, ["node3"])
-    assert judge("AC005", cluster).result.status is Status.SKIPPED
+    assert judge("AC005", cluster).result.status is CheckStatus.SKIPPED
 
 
 def test_ac005_one_finding_for_an_account_on_several_nodes() -> None:
@@ -90,7 +90,7 @@ def reloaded(cluster: Cluster, name: str, seconds: float) -> Cluster:
 
 def test_ac006_absent() -> None:
     """Every server has the configuration that it started with."""
-    assert judge("AC006", healthy()).result.status is Status.PASSED
+    assert judge("AC006", healthy()).result.status is CheckStatus.PASSED
 
 
 def test_ac006_near_miss_a_moment_apart() -> None:
@@ -106,8 +106,8 @@ def test_ac006_reloaded(seconds: float) -> None:
 
 
 def test_a_node_that_is_down_is_no_reload() -> None:
-    down = Missing(State.UNREACHABLE, "its server is down")
-    assert judge("AC006", changed(healthy(), "node2", server=down)).result.status is Status.SKIPPED
+    down = Missing(EvidenceState.UNREACHABLE, "its server is down")
+    assert judge("AC006", changed(healthy(), "node2", server=down)).result.status is CheckStatus.SKIPPED
 
 
 def test_ac005_pushes_the_jwt_that_a_resolver_has_kept() -> None:

@@ -11,7 +11,7 @@ from symphony_doctor.formats.nats import jwt as jwts
 from symphony_doctor.lab.identity import create_identity, create_user_account, sign_user_account
 from symphony_doctor.model.accounts import Account
 from symphony_doctor.model.cluster import Cluster
-from symphony_doctor.model.evidence import Missing, Seen, State
+from symphony_doctor.model.evidence import EvidenceState, Missing, Seen
 from symphony_doctor.model.finding import Severity, Subject
 from symphony_doctor.model.identity import Flaw, Located, Tier
 from symphony_doctor.model.reason import Reason
@@ -56,7 +56,7 @@ def test_ac001_near_miss_resolver_of_another_path(tmp_path: Path) -> None:
 
 def test_ac001_fault_directory_gone() -> None:
     """A resolver's directory that does not exist holds no account: each of them is missing there."""
-    cluster = changed(healthy(), "node2", accounts=Missing(State.ABSENT, "accounts does not exist", "accounts"))
+    cluster = changed(healthy(), "node2", accounts=Missing(EvidenceState.ABSENT, "accounts does not exist", "accounts"))
     assert {finding.nodes for finding in found("AC001", cluster)} == {("node2",)}
 
 
@@ -261,7 +261,7 @@ def test_ac004_near_miss_system_account() -> None:
     """The system account never has JetStream, also where only one node says which account it is."""
     cluster = healthy()
     for name in ("node2", "node3"):
-        cluster = changed(cluster, name, system_account=Missing(State.ABSENT, "not set"))
+        cluster = changed(cluster, name, system_account=Missing(EvidenceState.ABSENT, "not set"))
     assert {account.key for account in cluster.accounts if account.token.grants_jetstream is False} == {SYSTEM}
     assert silent("AC004", cluster)
 
@@ -386,7 +386,7 @@ def test_a_file_that_changed_while_it_was_read_hides_no_other(tmp_path: Path) ->
     assert there is not None
     assert isinstance(there.account_files, Seen)
     first, *others = there.account_files.value
-    moved = replace(first, token=Flaw(State.CONTRADICTORY.value, "it changed while it was read"))
+    moved = replace(first, token=Flaw(EvidenceState.CONTRADICTORY.value, "it changed while it was read"))
     broken = [replace(each, token=Flaw("cut off", "it is cut off")) for each in others]
     cluster = changed(cluster, "node1", account_files=Seen((moved, *broken), "accounts"))
     outcome = judge("AC003", cluster)

@@ -13,7 +13,7 @@ from symphony_doctor.api import SYSTEM_BUCKETS, Cluster, Finding, Seen
 from symphony_doctor.engine.diagnose import diagnose
 from symphony_doctor.formats import backup_manifest as manifests
 from symphony_doctor.model.cluster import NO_BACKUPS
-from symphony_doctor.model.report import Status
+from symphony_doctor.model.report import CheckStatus
 from symphony_doctor.reports import FORMATS
 from symphony_doctor.reports.prometheus import to_prometheus
 from symphony_doctor.sources.backup_directory import collect
@@ -40,7 +40,7 @@ def save(
     at = datetime.fromtimestamp(NOW - hours_ago * 3600, UTC)
     folder = directory / f"{at:%Y%m%dT%H%M%SZ}{suffix}"
     folder.mkdir()
-    manifest = manifests.Manifest(
+    manifest = manifests.BackupManifest(
         started_at=at,
         finished_at=at,
         system_account=system,
@@ -68,7 +68,7 @@ def with_backups(directory: Path, cluster: Cluster | None = None) -> Cluster:
 
 def titles(directory: Path) -> list[str]:
     outcome = judge("BK001", with_backups(directory))
-    assert outcome.result.status in {Status.PASSED, Status.FAILED}, outcome.result
+    assert outcome.result.status in {CheckStatus.PASSED, CheckStatus.FAILED}, outcome.result
     return [each.title.replace(str(directory), "DIR") for each in outcome.findings]
 
 

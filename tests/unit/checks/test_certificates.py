@@ -9,15 +9,15 @@ from symphony_doctor.api import (
     Certificate,
     Cluster,
     Evidence,
+    EvidenceState,
     Missing,
     Port,
     PortCertificate,
     Seen,
     Severity,
-    State,
     Subject,
 )
-from symphony_doctor.model.report import Status
+from symphony_doctor.model.report import CheckStatus
 from symphony_doctor.testing import NOW, changed, healthy, judge
 
 DAY = 86_400.0
@@ -47,12 +47,12 @@ def found(cluster: Cluster) -> list[tuple[tuple[str, ...], Severity | None]]:
 
 def test_sv003_absent_no_tls() -> None:
     """No port has TLS."""
-    assert judge("SV003", healthy(3)).result.status is Status.PASSED
+    assert judge("SV003", healthy(3)).result.status is CheckStatus.PASSED
 
 
 def test_sv003_absent_long_valid() -> None:
     """Certificates that are valid for another year."""
-    assert judge("SV003", shown(entry(ending(365)))).result.status is Status.PASSED
+    assert judge("SV003", shown(entry(ending(365)))).result.status is CheckStatus.PASSED
 
 
 @pytest.mark.parametrize("port", Port)
@@ -126,6 +126,6 @@ def test_sv003_near_miss_just_issued() -> None:
 
 def test_sv003_finding_in_spite_of_a_gap() -> None:
     """A port that could not be looked at does not hide the other's certificate."""
-    lost = entry(Missing(State.TIMED_OUT, "no answer"), Port.WEBSOCKET)
+    lost = entry(Missing(EvidenceState.TIMED_OUT, "no answer"), Port.WEBSOCKET)
     assert found(shown(entry(ending(-1)), lost)) == [(("node2",), Severity.ERROR)]
-    assert judge("SV003", shown(entry(ending(90)), lost)).result.status is Status.SKIPPED
+    assert judge("SV003", shown(entry(ending(90)), lost)).result.status is CheckStatus.SKIPPED

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.api import Certificate, Chain, Cluster, Port, PortCertificate, RouteTrust, Seen, Signer
 from symphony_doctor.formats.certificates import find_signer, parse_pem
-from symphony_doctor.safety.gate import Gate, Ground
+from symphony_doctor.safety.gate import Gate, RefusalKind
 from symphony_doctor.testing import NOW, changed, healthy
 
 from .judging import causes, only, silent, with_log
@@ -90,7 +90,7 @@ def test_clients_that_refuse_an_incomplete_chain_are_not_blamed() -> None:
 
 
 def is_refused(cluster: Cluster, node: str) -> bool:
-    return Ground.CERTIFICATE in {each.ground for each in Gate(cluster).objections((node,))}
+    return RefusalKind.CERTIFICATE in {each.ground for each in Gate(cluster).gate_refusals((node,))}
 
 
 @pytest.mark.parametrize(

@@ -5,7 +5,17 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.api import Cluster, LogEvent, LogKind, Missing, Running, Seen, Setting, State, StreamDirectory
+from symphony_doctor.api import (
+    Cluster,
+    EvidenceState,
+    LogEvent,
+    LogKind,
+    Missing,
+    Running,
+    Seen,
+    Setting,
+    StreamDirectory,
+)
 from symphony_doctor.engine.diagnose import diagnose
 from symphony_doctor.testing import NOW, changed, healthy, installed_checks, judge, log
 
@@ -116,7 +126,7 @@ def test_cf011_near_miss_no_digest(digest: tuple[str, str]) -> None:
     """Nothing is compared where one of the digests is unknown; then the log decides, if there is one."""
     cluster = digests(*digest)
     assert silent("CF011", cluster)
-    assert "no log" in skipped("CF011", changed(cluster, "node2", log=Missing(State.NOT_ASKED, "no log")))
+    assert "no log" in skipped("CF011", changed(cluster, "node2", log=Missing(EvidenceState.NOT_ASKED, "no log")))
 
 
 def test_cf011_near_miss_a_node_that_is_down() -> None:

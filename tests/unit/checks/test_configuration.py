@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from symphony_doctor.model.configuration import ConfigProblem
-from symphony_doctor.model.evidence import Missing, Seen, State
+from symphony_doctor.model.evidence import EvidenceState, Missing, Seen
 from symphony_doctor.testing import changed, healthy
 
 from .judging import causes, found, jetstream_of, only, silent, skipped
@@ -36,7 +36,7 @@ def test_cf001_near_miss_node_known_from_its_server_alone(tmp_path: Path) -> Non
 
     cluster = healthy()
     for name in ("symphony_config", "nats_config"):
-        cluster = changed(cluster, "node3", **{name: Missing(State.NOT_ASKED, "no --node directory")})
+        cluster = changed(cluster, "node3", **{name: Missing(EvidenceState.NOT_ASKED, "no --node directory")})
     assert judge("CF001", cluster).findings == ()
 
 
@@ -200,7 +200,7 @@ def test_cf006_fault_after_a_node_that_was_not_read(tmp_path: Path) -> None:
     tree = Tree(tmp_path)
     tree.write("node2", "symphony.config", '{"network": {"uiport": 8282}}')
     tree.write("node2", "nats.config", "port: 4222\n")
-    cluster = changed(tree.cluster(), "node1", symphony_config=Missing(State.DENIED, "permission denied"))
+    cluster = changed(tree.cluster(), "node1", symphony_config=Missing(EvidenceState.DENIED, "permission denied"))
     finding = next(each for each in found("CF006", cluster) if "node2" in each.title)
     assert finding.subject.kind == "node"
     assert finding.evidence[0].where == str(tree.directory("node2") / "symphony.config")

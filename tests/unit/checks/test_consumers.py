@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.api import Cluster, Consumer, Delivery, Missing, Seen, State, peer_id
+from symphony_doctor.api import Cluster, Consumer, Delivery, EvidenceState, Missing, Seen, peer_id
 from symphony_doctor.model.cluster import ONE_SAMPLE
 from symphony_doctor.testing import NOW, USER, changed, healthy, judge
 
@@ -163,7 +163,7 @@ def test_co003_absent_in_a_healthy_cluster() -> None:
 @pytest.mark.parametrize("code", ["CO001", "CO003"])
 def test_consumers_that_were_not_read_are_not_called_healthy(code: str) -> None:
     """A server with more than ten thousand is not asked about them."""
-    lacking = Missing(State.NOT_ASKED, "the server has more than 10,000 consumers", "JSZ")
+    lacking = Missing(EvidenceState.NOT_ASKED, "the server has more than 10,000 consumers", "JSZ")
     found = replace(jetstream_of(healthy(), "node2"), consumers_lacking=lacking)
     cluster = changed(healthy(), "node2", jetstream=Seen(found, "JSZ"))
     assert "more than 10,000 consumers" in skipped(code, cluster)

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.api import Cluster, Seen, Setting
 from symphony_doctor.bundles.pseudonyms import Pseudonyms
-from symphony_doctor.model.report import Status
+from symphony_doctor.model.report import CheckStatus
 from symphony_doctor.testing import changed, judge
 from symphony_doctor.testing.load_balancers import behind
 
@@ -66,7 +66,7 @@ def labels(policy: str) -> str:
 
 def test_lb009_absent() -> None:
     """The policy has all sources that Symphony's documentation requires."""
-    assert outcome("LB009", with_issuer(), nginx(added(GOOD))) == (Status.PASSED, "")
+    assert outcome("LB009", with_issuer(), nginx(added(GOOD))) == (CheckStatus.PASSED, "")
 
 
 def test_lb009_near_miss_a_policy_that_pages_do_not_get() -> None:
@@ -77,7 +77,7 @@ def test_lb009_near_miss_a_policy_that_pages_do_not_get() -> None:
         nginx(added(BAD), "add_header X-Frame-Options SAMEORIGIN;"),
         nginx(added("frame-ancestors 'self'")),
     ):
-        assert outcome("LB009", with_issuer(), text) == (Status.PASSED, "")
+        assert outcome("LB009", with_issuer(), text) == (CheckStatus.PASSED, "")
 
 
 def test_one_finding_names_all_that_is_blocked() -> None:
@@ -90,37 +90,37 @@ def test_one_finding_names_all_that_is_blocked() -> None:
 
 
 STATUSES = {
-    "two headers": (nginx(added(GOOD) + added(BAD)), Status.FAILED),
-    "two policies in a header": (nginx(added(f"{GOOD}, {BAD}")), Status.FAILED),
-    "a variable that is set": (nginx(f'set $csp "{BAD}"; {added("$csp")}'), Status.FAILED),
-    "an unknown variable": (nginx(added("$csp")), Status.SKIPPED),
-    "a nonce": (nginx(added(GOOD.replace("blob:", "blob: 'nonce-$request_id'"))), Status.PASSED),
-    "a variable among sources": (nginx(added(f"{SCRIPT}; connect-src wss: $provider")), Status.SKIPPED),
-    "a variable host is no keyword": (nginx(added("script-src 'self' https://$cdn")), Status.FAILED),
-    "headers-more": (nginx(f'more_set_headers "{HEADER}: {BAD}";', "add_header A b;"), Status.FAILED),
-    "set-header": (haproxy(f'http-response set-header {HEADER} "{BAD}"'), Status.FAILED),
+    "two headers": (nginx(added(GOOD) + added(BAD)), CheckStatus.FAILED),
+    "two policies in a header": (nginx(added(f"{GOOD}, {BAD}")), CheckStatus.FAILED),
+    "a variable that is set": (nginx(f'set $csp "{BAD}"; {added("$csp")}'), CheckStatus.FAILED),
+    "an unknown variable": (nginx(added("$csp")), CheckStatus.SKIPPED),
+    "a nonce": (nginx(added(GOOD.replace("blob:", "blob: 'nonce-$request_id'"))), CheckStatus.PASSED),
+    "a variable among sources": (nginx(added(f"{SCRIPT}; connect-src wss: $provider")), CheckStatus.SKIPPED),
+    "a variable host is no keyword": (nginx(added("script-src 'self' https://$cdn")), CheckStatus.FAILED),
+    "headers-more": (nginx(f'more_set_headers "{HEADER}: {BAD}";', "add_header A b;"), CheckStatus.FAILED),
+    "set-header": (haproxy(f'http-response set-header {HEADER} "{BAD}"'), CheckStatus.FAILED),
     "the frontend is last": (
         haproxy(f'http-response set-header {HEADER} "{GOOD}"', f'http-response set-header {HEADER} "{BAD}"'),
-        Status.PASSED,
+        CheckStatus.PASSED,
     ),
-    "a condition": (haproxy(f'http-response set-header {HEADER} "{BAD}" if other'), Status.SKIPPED),
+    "a condition": (haproxy(f'http-response set-header {HEADER} "{BAD}" if other'), CheckStatus.SKIPPED),
     "no other backend is the provider": (
         haproxy(f'http-response set-header {HEADER} "{SCRIPT}; connect-src \'self\'"'),
-        Status.FAILED,
+        CheckStatus.FAILED,
     ),
-    "a block of headers": (caddy(f'header {{\n{HEADER} "{BAD};\nimg-src *"\n}}'), Status.FAILED),
-    "a snippet": (caddy("import secure", f'(secure) {{\nheader ?{HEADER} "{BAD}"\n}}\n'), Status.FAILED),
-    "another path": (caddy(f'header /api/* {HEADER} "{BAD}"'), Status.PASSED),
-    "another file": (caddy("import headers.caddy"), Status.SKIPPED),
+    "a block of headers": (caddy(f'header {{\n{HEADER} "{BAD};\nimg-src *"\n}}'), CheckStatus.FAILED),
+    "a snippet": (caddy("import secure", f'(secure) {{\nheader ?{HEADER} "{BAD}"\n}}\n'), CheckStatus.FAILED),
+    "another path": (caddy(f'header /api/* {HEADER} "{BAD}"'), CheckStatus.PASSED),
+    "another file": (caddy("import headers.caddy"), CheckStatus.SKIPPED),
     "a chain": (
         traefik("all@file", f"all: {{chain: {{middlewares: [csp]}}}}, csp: {{headers: {CUSTOM}}}"),
-        Status.FAILED,
+        CheckStatus.FAILED,
     ),
-    "an unused middleware": (traefik("", f'csp: {{headers: {{contentSecurityPolicy: "{BAD}"}}}}'), Status.PASSED),
-    "a middleware elsewhere": (traefik("csp@docker", ""), Status.SKIPPED),
-    "a chain in itself": (traefik("all", "all: {chain: {middlewares: [all]}}"), Status.SKIPPED),
-    "bad labels": (labels(BAD), Status.FAILED),
-    "good labels": (labels(GOOD), Status.PASSED),
+    "an unused middleware": (traefik("", f'csp: {{headers: {{contentSecurityPolicy: "{BAD}"}}}}'), CheckStatus.PASSED),
+    "a middleware elsewhere": (traefik("csp@docker", ""), CheckStatus.SKIPPED),
+    "a chain in itself": (traefik("all", "all: {chain: {middlewares: [all]}}"), CheckStatus.SKIPPED),
+    "bad labels": (labels(BAD), CheckStatus.FAILED),
+    "good labels": (labels(GOOD), CheckStatus.PASSED),
 }  # fmt: skip
 
 
@@ -133,8 +133,8 @@ def test_ways_to_set_the_header(name: str) -> None:
 
 def test_a_provider_behind_the_same_name_is_self() -> None:
     text = nginx(added(f"{SCRIPT}; connect-src 'self'"))
-    assert outcome("LB009", with_issuer("symphony.example.com/auth/realms/symphony"), text) == (Status.PASSED, "")
-    assert outcome("LB009", with_issuer("symphony.example.com:8443/realms/symphony"), text)[0] is Status.FAILED
+    assert outcome("LB009", with_issuer("symphony.example.com/auth/realms/symphony"), text) == (CheckStatus.PASSED, "")
+    assert outcome("LB009", with_issuer("symphony.example.com:8443/realms/symphony"), text)[0] is CheckStatus.FAILED
 
 
 @pytest.mark.parametrize("policy", [GOOD, BAD, f"{SCRIPT}; connect-src wss://*:* https://*.example.com/realms/"])

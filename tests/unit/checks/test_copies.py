@@ -8,20 +8,31 @@ from itertools import permutations
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.api import Cluster, Command, Copies, Discard, Operation, Prediction, Remedy, Risk, Seen, Step
+from symphony_doctor.api import (
+    ActionStep,
+    Cluster,
+    ClusterReplicas,
+    Command,
+    Discard,
+    Operation,
+    Prediction,
+    Remedy,
+    Risk,
+    Seen,
+)
 from symphony_doctor.engine.diagnose import diagnose
 from symphony_doctor.engine.explain import explain
-from symphony_doctor.engine.lasting import unconfirmed
+from symphony_doctor.engine.lasting import unconfirmed_checks
 from symphony_doctor.engine.safeguard import safeguard
 from symphony_doctor.model.cluster import ONE_SAMPLE
-from symphony_doctor.model.evidence import Missing, State
+from symphony_doctor.model.evidence import EvidenceState, Missing
 from symphony_doctor.model.jetstream import Consumer, StreamState
 from symphony_doctor.model.plan import Permit, PlannedRestart
 from symphony_doctor.model.server import Health
 from symphony_doctor.repairs.plan import is_same_step
 from symphony_doctor.safety.stopping import stopping
 from symphony_doctor.testing import NOW, SYMPHONY, changed, healthy, installed_checks, judge, rebuilt
-from symphony_doctor.workflows.fix.progress import Progress
+from symphony_doctor.workflows.fix.progress import RepairProgress
 from symphony_doctor.workflows.fix.selection import plan_selected, planner_for
 from symphony_doctor.workflows.fix.steps import all_actions
 from tests.support.sessions import FakeSession
@@ -130,9 +141,9 @@ def test_a_person_decides_where_each_copy_can_have_messages_of_its_own(copies: t
     ],
 )
 def test_a_decision_between_copies_holds_while_clients_write(stream, copies, is_same) -> None:
-    def step_for(streams: Mapping[str, tuple[Numbers, ...]]) -> Step:
+    def step_for(streams: Mapping[str, tuple[Numbers, ...]]) -> ActionStep:
         (remedy,) = shown(with_numbers(streams)).values()
-        return Step("procedure", (), remedy.text, "the cluster", (), remedy.risk)
+        return ActionStep("procedure", (), remedy.text, "the cluster", (), remedy.risk)
 
     confirmed = step_for({FIRST: ((200, 21, 220), SHORT, SHORT)})
     fresh = step_for({stream: copies})
@@ -300,7 +311,7 @@ def asks_again(copies: tuple[Numbers, ...], ago: float = 0.1, **settings: str) -
     """Tell whether one sample with these numbers leads to a second one."""
     outcome = judge("JS016", with_numbers({FIRST: copies}, ago=ago, **settings))
     assert not outcome.findings
-    return bool(unconfirmed([outcome]))
+    return bool(unconfirmed_checks([outcome]))
 
 
 @pytest.mark.parametrize(
@@ -382,7 +393,7 @@ def test_a_replica_that_is_a_moment_behind_does_not_leave_the_decision_to_a_pers
     """Seen on a busy server. Only node2 can confirm that the gaps of the leader are overwritten keys."""
     before = ((81, 1, 223), (81, 1, 238), (68, 1, 222))
     first = behind(with_numbers({FIRST: before}, ago=0.1, **BUCKET), "node2")
-    assert unconfirmed([judge("JS016", first)])
+    assert unconfirmed_checks([judge("JS016", first)])
     second = behind(written(before, ((81, 1, 397), (81, 1, 398), (68, 1, 395)), **BUCKET), "node2")
     finding = only("JS016", second)
     assert (finding.title, finding.decision) == (f"Stream {FIRST} lacks messages on node3", "")
@@ -392,7 +403,7 @@ def test_no_second_sample_waits_for_a_replica_that_is_offline() -> None:
     copies = ((81, 1, 223), (81, 1, 200), (68, 1, 222))
     outcome = judge("JS016", behind(with_numbers({FIRST: copies}, ago=0.1, **BUCKET), "node2", offline=True))
     assert [bool(each.decision) for each in outcome.findings] == [True]
-    assert not unconfirmed([outcome])
+    assert not unconfirmed_checks([outcome])
 
 
 @pytest.mark.parametrize("order", list(permutations(range(3))), ids=str)
@@ -569,7 +580,7 @@ def test_js016_near_miss_a_busy_replica_falls_short_in_one_sample(*, earlier: bo
 
 def test_a_replica_that_falls_short_gets_a_second_sample() -> None:
     cluster = with_numbers({FIRST: ((750, 5, 1000),) * 3}, ago=0.1, retention='"interest"')
-    assert [stream.name for stream in Copies(with_shortfall(cluster, "node3")).doubtful] == [FIRST]
+    assert [stream.name for stream in ClusterReplicas(with_shortfall(cluster, "node3")).doubtful] == [FIRST]
 
 
 @pytest.mark.parametrize(("uptime", "is_doubtful"), [(2, True), (60, False)])
@@ -579,20 +590,20 @@ def test_a_short_replica_on_a_server_that_just_started_gets_a_second_sample(upti
     server = replace(cluster.node("node3").server.get(), started_at=NOW - uptime)
     unhealthy = Health(ok=False, problems=("JetStream is not current with the meta leader",))
     cluster = changed(cluster, "node3", server=Seen(server, "VARZ"), health=Seen(unhealthy, "HEALTHZ"))
-    assert bool(unconfirmed([judge("JS016", cluster)])) == is_doubtful
+    assert bool(unconfirmed_checks([judge("JS016", cluster)])) == is_doubtful
 
 
 def test_a_short_replica_that_responded_last_gets_a_second_sample() -> None:
     copies = ((750, 5, 1000), (750, 5, 1000), (451, 551, 1001))
     cluster = with_worker(with_numbers({FIRST: copies}, ago=0.1, retention='"interest"'), waiting=748)
-    assert [stream.name for stream in Copies(cluster).doubtful] == [FIRST]
+    assert [stream.name for stream in ClusterReplicas(cluster).doubtful] == [FIRST]
 
 
 @pytest.mark.parametrize(("waiting", "is_contested"), [(748, False), (798, True)])
 def test_the_gaps_of_a_copy_with_all_that_a_consumer_needs_are_no_loss(waiting: int, *, is_contested: bool) -> None:
     """node3 lacks the oldest messages. It has none of its own, unless the others have too few as well."""
     copies = ((750, 5, 1000), (750, 5, 1000), (450, 551, 1000))
-    (vote,) = Copies(with_worker(written(copies, copies, retention='"interest"'), waiting)).votes
+    (vote,) = ClusterReplicas(with_worker(written(copies, copies, retention='"interest"'), waiting)).votes
     assert ([copy.node for copy in vote.odd], vote.is_contested) == (["node3"], is_contested)
 
 
@@ -640,14 +651,14 @@ def test_a_copy_without_messages_of_its_own_may_be_given_up(how: str, other: Num
 
 @pytest.mark.parametrize("how", STEPS)
 def test_a_copy_that_was_not_seen_counts_as_a_risk(how: str) -> None:
-    cluster = changed(healthy(), "node2", jetstream=Missing(State.UNREACHABLE, "it did not respond"))
+    cluster = changed(healthy(), "node2", jetstream=Missing(EvidenceState.UNREACHABLE, "it did not respond"))
     remedy = guarded(rebuilt(cluster, cluster.nodes), STEPS[how], "stream.set-replicas")
     assert remedy.preconditions[0].startswith(f"Make sure that the copies that stay have all messages of {FIRST}")
     assert (remedy.risk, remedy.action) == (Risk.DESTRUCTIVE, None)
 
 
 def test_more_replicas_give_up_nothing() -> None:
-    assert Copies(with_numbers({FIRST: (SHORT, WHOLE, WHOLE)})).cost([Discard(KEY, replicas=5)]).is_free
+    assert ClusterReplicas(with_numbers({FIRST: (SHORT, WHOLE, WHOLE)})).cost([Discard(KEY, replicas=5)]).is_free
 
 
 @pytest.mark.parametrize("short", NODES)
@@ -666,8 +677,8 @@ def test_the_refill_after_a_start_by_fix_needs_no_decision(tmp_path, started, wa
     cluster = with_worker(written(copies, copies, retention='"interest"'), waiting)
     report = diagnose([check for check in installed_checks() if check.code == "JS016"], cluster)
     session = FakeSession(tmp_path, (report, cluster))
-    planner = planner_for(session, all_actions((), session.dialogue.tell))
-    progress = Progress(may_restart=True, confirmed_restarts=[PlannedRestart(started, "start")])
+    planner = planner_for(session, all_actions((), session.dialogue.notify))
+    progress = RepairProgress(may_restart=True, confirmed_restarts=[PlannedRestart(started, "start")])
     plan = plan_selected(session, planner, "plan", report, frozenset(Permit), progress).plan
     # this cluster has no keys, so a refill that needs no decision gets as far as its login
-    assert any("--repair-creds" in declined.reason for declined in plan.declined) is is_planned
+    assert any("--repair-creds" in refused_steps.reason for refused_steps in plan.refused_steps) is is_planned

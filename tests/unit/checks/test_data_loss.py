@@ -15,17 +15,17 @@ from symphony_doctor.api import (
     ClaimKind,
     Cluster,
     Command,
+    EvidenceState,
     Gap,
     Missing,
     Operation,
     Prediction,
     Reason,
     Seen,
-    State,
     StreamKey,
 )
 from symphony_doctor.engine.diagnose import diagnose
-from symphony_doctor.engine.lasting import unconfirmed
+from symphony_doctor.engine.lasting import unconfirmed_checks
 from symphony_doctor.model.action import Refusal
 from symphony_doctor.model.cluster import ONE_SAMPLE
 from symphony_doctor.model.identity import Located
@@ -373,13 +373,13 @@ def test_dl002_near_miss_a_busy_replica_responds_after_its_leader() -> None:
     """Seen under load: the leader reports the replica as not current, and it has stored more a moment later."""
     first = judge("DL002", just_written((223, 222, 238)))
     assert not first.findings
-    assert unconfirmed([first])
+    assert unconfirmed_checks([first])
     assert silent("DL002", just_written((223, 222, 238), (459, 461, 481)))
 
 
 def test_dl002_fault_the_empty_nodes_have_won_a_moment_ago() -> None:
     """The last message is new, so the second sample decides."""
-    assert unconfirmed([judge("DL002", just_written((0, 0, 50)))])
+    assert unconfirmed_checks([judge("DL002", just_written((0, 0, 50)))])
     assert only("DL002", just_written((0, 0, 50), (0, 0, 50))).nodes == ("node3",)
 
 
@@ -564,9 +564,11 @@ def test_dl004_fault_the_file_names_another_directory() -> None:
 
 def test_the_gate_names_a_changed_store_as_its_reason() -> None:
     gate = Gate(configured_store(healthy(), "node1", "/data/nats"))
-    (objection,) = gate.objections(["node1"])
-    assert objection.text == "node1 would start with a different store, because its store_dir was changed or replaced"
-    assert gate.objections(["node2"]) == ()
+    (gate_refusal,) = gate.gate_refusals(["node1"])
+    assert (
+        gate_refusal.text == "node1 would start with a different store, because its store_dir was changed or replaced"
+    )
+    assert gate.gate_refusals(["node2"]) == ()
 
 
 def test_dl004_fault_changed_while_the_server_is_stopped(tree: Tree) -> None:
@@ -989,7 +991,7 @@ def test_only_the_newest_state_is_read(tree: Tree) -> None:
 def test_a_node_whose_store_was_not_looked_at_is_a_risk_and_no_finding() -> None:
     """It is down, and no disk tells what it holds: removing it is not called safe."""
     cluster = down(healthy(), "node3")
-    lost = Missing(State.NOT_ASKED, "its directory was not given")
+    lost = Missing(EvidenceState.NOT_ASKED, "its directory was not given")
     cluster = changed(cluster, "node3", store=lost, stream_directories=lost)
     assert judge("DL003", cluster).findings == ()
     forecast = Prediction(cluster).forecast(Operation.REMOVE, ["node3"])

@@ -185,7 +185,7 @@ def test_value_of_never_takes_the_opposite_direction(tmp_path: Path) -> None:
     assert not RepairOptions(findings=frozenset({finding.id}), value_of="nod1").chooses(finding)
     assert not RepairOptions().chooses(finding)
     outdated = plan(tree, running(tree, edited_ago=2 * 86400), "node1")
-    assert (outdated.plan.steps, len(outdated.plan.declined)) == ((), 1)
+    assert (outdated.plan.steps, len(outdated.plan.refused_steps)) == ((), 1)
 
 
 def test_settings_of_one_node_share_the_two_commands(tmp_path: Path) -> None:

@@ -12,7 +12,7 @@ from symphony_doctor.lab.identity import create_identity
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.finding import Subject
-from symphony_doctor.model.report import Status
+from symphony_doctor.model.report import CheckStatus
 from symphony_doctor.testing import changed, healthy, judge
 
 from .configurations import edit_json
@@ -326,7 +326,7 @@ def test_cf008_near_miss_fingerprints_of_several_keys(code: str, tmp_path: Path)
     for name in tree.names:
         tree.edit(name, "nats.config", lambda text: text + 'authorization { user: "a", password: "the same" }\n')
     result = judge(code, fingerprinted_apart(tree.cluster())).result
-    assert result.status is Status.SKIPPED
+    assert result.status is CheckStatus.SKIPPED
     assert result.unproven
     assert "its secrets cannot be compared" in result.reason
 
@@ -346,7 +346,7 @@ def test_a_setting_without_a_name_is_compared(code: str, tmp_path: Path) -> None
     kind = "symphony_config" if code == "CF008" else "nats_config"
     config = getattr(cluster.nodes[1], kind).get()
     odd = replace(config, settings=(*config.settings, replace(config.settings[0], path=())))
-    assert judge(code, changed(cluster, "node2", **{kind: Seen(odd, config.path)})).result.status is Status.FAILED
+    assert judge(code, changed(cluster, "node2", **{kind: Seen(odd, config.path)})).result.status is CheckStatus.FAILED
 
 
 def test_a_key_that_most_nodes_do_not_set_is_removed(tmp_path: Path) -> None:

@@ -7,7 +7,7 @@ from symphony_doctor.api import Operation, Seen
 from symphony_doctor.model.configuration import Listen
 from symphony_doctor.model.instance import Instance
 from symphony_doctor.safety.dropped_settings import dropped_settings
-from symphony_doctor.safety.gate import Gate, Ground
+from symphony_doctor.safety.gate import Gate, RefusalKind
 from symphony_doctor.testing import NOW, OPERATOR, changed, healthy, token
 
 from .judging import only, silent
@@ -40,7 +40,9 @@ def test_an_edit_on_all_nodes_is_named_and_holds_back_each_restart(fields, key):
     finding = only("CF019", cluster)
     assert (finding.nodes, finding.subject.name) == (NODES, f"nats.config/{key}")
     assert all(step.operation is None for remedy in finding.remedies for step in remedy.procedure)
-    assert Ground.EDIT in {objection.ground for objection in Gate(cluster).objections(("node2",), Operation.RESTART)}
+    assert RefusalKind.EDIT in {
+        gate_refusal.ground for gate_refusal in Gate(cluster).gate_refusals(("node2",), Operation.RESTART)
+    }
 
 
 def test_cf019_near_miss_a_file_is_written_again_with_the_values_in_use():

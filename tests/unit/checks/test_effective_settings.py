@@ -7,10 +7,10 @@ from msgspec.structs import replace
 
 from symphony_doctor.api import Disk, Health, Missing, Reason, Seen, Setting, Severity
 from symphony_doctor.engine.diagnose import diagnose
-from symphony_doctor.model.effective import Origin, effective_settings
+from symphony_doctor.model.effective import SettingOrigin, effective_settings
 from symphony_doctor.model.instance import Instance, Override
 from symphony_doctor.model.jetstream import Position
-from symphony_doctor.safety.gate import Gate, Ground
+from symphony_doctor.safety.gate import Gate, RefusalKind
 from symphony_doctor.testing import NOW, changed, healthy, installed_checks, rebuilt
 
 from .judging import causes, only, silent, with_log, with_server, with_streams
@@ -38,14 +38,14 @@ def with_option(cluster, name, *override):
 @pytest.mark.parametrize(
     ("written", "changes", "origin"),
     [
-        ("10", {}, Origin.FILE),
-        ("10", {"keys_with_variables": ("max_connections",)}, Origin.ENVIRONMENT),
-        ("99", {"written_at": NOW - 5}, Origin.FORMER_FILE),
-        ("99", {"digest": "sha256:0", "written_at": NOW - 5}, Origin.START),
-        ("99", {"digest": "sha256:1"}, Origin.UNKNOWN),
-        ("", {}, Origin.VERSION_DEFAULT),
-        ("0", {}, Origin.VERSION_DEFAULT),
-        ("", {"digest": "sha256:1", "written_at": NOW - 5}, Origin.UNKNOWN),
+        ("10", {}, SettingOrigin.FILE),
+        ("10", {"keys_with_variables": ("max_connections",)}, SettingOrigin.ENVIRONMENT),
+        ("99", {"written_at": NOW - 5}, SettingOrigin.FORMER_FILE),
+        ("99", {"digest": "sha256:0", "written_at": NOW - 5}, SettingOrigin.START),
+        ("99", {"digest": "sha256:1"}, SettingOrigin.UNKNOWN),
+        ("", {}, SettingOrigin.VERSION_DEFAULT),
+        ("0", {}, SettingOrigin.VERSION_DEFAULT),
+        ("", {"digest": "sha256:1", "written_at": NOW - 5}, SettingOrigin.UNKNOWN),
     ],
 )
 def test_the_origin_of_a_value(written, changes, origin):
@@ -128,7 +128,7 @@ def test_a_stream_that_failed_at_this_start_gets_no_plain_restart():
 
 @pytest.mark.parametrize(
     ("sequences", "grounds"),
-    [((9, 9, 9), set()), ((5, 9, 9), {Ground.LOADING, Ground.UNKNOWN}), ((9, 9), {Ground.UNKNOWN})],
+    [((9, 9, 9), set()), ((5, 9, 9), {RefusalKind.LOADING, RefusalKind.UNKNOWN}), ((9, 9), {RefusalKind.UNKNOWN})],
 )
 def test_only_the_newest_copies_of_an_unloaded_stream_may_return(sequences, grounds):
     cluster = unloaded(*NODES)
@@ -137,7 +137,7 @@ def test_only_the_newest_copies_of_an_unloaded_stream_may_return(sequences, grou
             cluster.node(name).store.get(), positions=(Position(cluster.symphony_account, BUCKET, last, NOW - 99),)
         )
         cluster = changed(cluster, name, store=Seen(store, store.path))
-    assert {objection.ground for objection in Gate(cluster).objections(("node1",))} == grounds
+    assert {gate_refusal.ground for gate_refusal in Gate(cluster).gate_refusals(("node1",))} == grounds
 
 
 @pytest.mark.parametrize(("disk_mb", "advice"), [(200, "to 160MB"), (150, "to one value that suits all nodes")])
@@ -214,7 +214,9 @@ def test_no_node_is_restarted_with_a_system_account_that_has_jetstream():
     cluster = changed(healthy(), "node2", account_claims=Seen(accounts, "accounts"))
     assert "system account" in only("AC004", cluster).title
     assert "JetStream limits on node2" in only("AC004", cluster).title
-    assert [objection.ground for objection in Gate(cluster).objections(("node2",))] == [Ground.CONFIGURATION]
+    assert [gate_refusal.ground for gate_refusal in Gate(cluster).gate_refusals(("node2",))] == [
+        RefusalKind.CONFIGURATION
+    ]
 
 
 @pytest.mark.parametrize(("size", "command"), [(3, "join"), (5, "remove-node")])

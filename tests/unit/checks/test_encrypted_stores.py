@@ -9,7 +9,7 @@ import pytest
 
 from symphony_doctor.api import SYSTEM_BUCKETS, Operation, Prediction, Reason, Seen
 from symphony_doctor.reports.stream_list import unknown_stream_lines
-from symphony_doctor.safety.only_copies import Content, OnlyCopy, lost_with
+from symphony_doctor.safety.only_copies import LostContent, OnlyCopy, lost_with
 from symphony_doctor.safety.prediction import PossibleLoss
 from symphony_doctor.testing import judge, judge_all
 
@@ -72,6 +72,6 @@ def test_a_directory_names_an_only_copy_and_the_rest_is_unknown(tree: Tree) -> N
     write_encrypted(tree, "node3", "ORDERS")
     cluster = tree.cluster()
     named, unknown = lost_with(cluster, Operation.REPLACE, ["node3"])
-    assert named == OnlyCopy(Content.STREAM, tree.identity.symphony.key, "ORDERS")
+    assert named == OnlyCopy(LostContent.STREAM, tree.identity.symphony.key, "ORDERS")
     assert isinstance(unknown, PossibleLoss)
     assert [type(each) for each in lost_with(cluster, Operation.REPLACE, ["node2"])] == [PossibleLoss]

@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from symphony_doctor.api import Missing, Reason, Replica, Risk, Seen, peer_id
-from symphony_doctor.model.report import Status
+from symphony_doctor.model.report import CheckStatus
 from symphony_doctor.testing import changed, healthy, judge
 
 from .links import GHOST, with_peers
@@ -28,7 +28,7 @@ def test_the_peer_id_is_the_servers() -> None:
 @pytest.mark.parametrize("nodes", [1, 3, 5])
 def test_js007_absent(nodes: int) -> None:
     """Every peer of the meta group is a node."""
-    assert judge("JS007", healthy(nodes)).result.status is Status.PASSED
+    assert judge("JS007", healthy(nodes)).result.status is CheckStatus.PASSED
 
 
 @pytest.mark.parametrize(
@@ -70,7 +70,7 @@ def test_js007_near_miss_a_node_without_a_name() -> None:
     cluster = healthy()
     (first, second, third) = cluster.nodes
     cluster = replace(cluster, nodes=(first, second, replace(third, name="10.0.0.3:6222", server_name=silent)))
-    assert judge("JS007", with_peers(cluster, GHOST)).result.status is Status.SKIPPED
+    assert judge("JS007", with_peers(cluster, GHOST)).result.status is CheckStatus.SKIPPED
 
 
 def test_js007_near_miss_a_follower_lists_it() -> None:
@@ -113,4 +113,4 @@ def test_js007_fault_says_how_long_the_ghost_is_silent(
 def test_js007_near_miss_a_peer_that_is_behind_or_was_just_heard(current: bool, active: float) -> None:  # noqa: FBT001
     """One that is behind but was heard within ten seconds, and one that is current whatever else is told."""
     heard = replace(GHOST, current=current, offline=False, active=active)
-    assert judge("JS007", with_peers(healthy(), heard)).result.status is Status.PASSED
+    assert judge("JS007", with_peers(healthy(), heard)).result.status is CheckStatus.PASSED

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from symphony_doctor.api import NOT_ASKED
 from symphony_doctor.formats.nats import jwt_make, nkey
 from symphony_doctor.model.command import Command, Operation
-from symphony_doctor.model.evidence import Missing, Reason, Seen, State
+from symphony_doctor.model.evidence import EvidenceState, Missing, Reason, Seen
 from symphony_doctor.model.finding import Subject
 from symphony_doctor.model.identity import Flaw, OperatorIdentity, Preloaded
 from symphony_doctor.model.server import Running
@@ -66,7 +66,7 @@ def test_id001_fault_copies_in_a_tie_from_the_node_with_the_most_data() -> None:
     cluster = healthy(5)
     for node, letter, streams in (("node1", "X", 1), ("node2", "X", 0), ("node3", "Y", 3), ("node4", "Y", 2)):
         cluster = wizard(cluster, node, letter, streams=streams)
-    cluster = changed(cluster, "node5", operator=Missing(State.DENIED, "permission denied"), directory="/node5")
+    cluster = changed(cluster, "node5", operator=Missing(EvidenceState.DENIED, "permission denied"), directory="/node5")
     (remedy,) = only("ID001", cluster).remedies
     assert remedy.title.startswith("Find out why")
     assert "files of node5 cannot" in remedy.title
@@ -240,7 +240,7 @@ def test_id002_near_miss_signing_keys_and_strict_operator(tmp_path: Path) -> Non
         system_account=own.system.key,
         signing_keys=[
             nkey.public_of_seed(own.operator_signing_seed),
-            nkey.public_of_seed(nkey.create_seed(nkey.Kind.OPERATOR)),
+            nkey.public_of_seed(nkey.create_seed(nkey.NkeyKind.OPERATOR)),
         ],
     )
     claims["nats"]["strict_signing_key_usage"] = True

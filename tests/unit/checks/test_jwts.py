@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from symphony_doctor.formats.nats.nkey import public_of_seed
 from symphony_doctor.lab.identity import create_identity
 from symphony_doctor.model.cluster import Cluster
-from symphony_doctor.model.evidence import Missing, Seen, State
+from symphony_doctor.model.evidence import EvidenceState, Missing, Seen
 from symphony_doctor.model.finding import Severity, Subject
 from symphony_doctor.model.identity import Located, OperatorIdentity, Token
 from symphony_doctor.testing import NOW, OPERATOR, SYSTEM, USER, changed, healthy, stream_state, token
@@ -268,5 +268,5 @@ def test_id006_near_miss_credentials_made_for_a_short_time(lifetime: int) -> Non
 
 def test_id006_absent_without_credentials() -> None:
     """Where no credentials were given, none can expire: the check is not undecided for want of them."""
-    none = Missing(State.ABSENT, "no credentials file (--creds)")
+    none = Missing(EvidenceState.ABSENT, "no credentials file (--creds)")
     assert silent("ID006", replace(healthy(), credentials=none))

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.api import RestorePoint, Seen, Severity
 from symphony_doctor.bundles.pseudonyms import Pseudonyms
-from symphony_doctor.model.restore_points import witness_of
+from symphony_doctor.model.restore_points import marker_file_name
 from symphony_doctor.testing import USER, changed, healthy, judge
 
 from .judging import only, silent
@@ -55,7 +55,7 @@ def test_dl009_absent():
 
 def test_dl009_near_miss_a_command_still_waits_for_its_comparison(tree):
     """A problem would count as harm that this command has done."""
-    (keep(tree, "restore-point-1") / witness_of("restore-point-1")).touch()
+    (keep(tree, "restore-point-1") / marker_file_name("restore-point-1")).touch()
     finding = only("DL009", tree.cluster())
     assert (finding.severity, finding.remedies[0].action) == (Severity.INFO, "stream.compare-kept")
 

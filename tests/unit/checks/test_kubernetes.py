@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from symphony_doctor.api import (
     Cluster,
     ContainerExit,
+    EvidenceState,
     IngressRoute,
     Missing,
     PodMount,
@@ -18,7 +19,6 @@ from symphony_doctor.api import (
     RouteTrust,
     Seen,
     Severity,
-    State,
 )
 from symphony_doctor.engine.diagnose import diagnose
 from symphony_doctor.model.tls_files import Condition, TlsFile, TlsFiles
@@ -108,7 +108,7 @@ def test_k8002_fault_a_compose_service_without_a_volume_for_its_store() -> None:
 
 def test_k8002_near_miss_a_volume_that_cannot_be_read() -> None:
     """The store is on a volume of another machine."""
-    store = Missing(State.NOT_ASKED, "cannot read /data in the container: the volume is not here")
+    store = Missing(EvidenceState.NOT_ASKED, "cannot read /data in the container: the volume is not here")
     assert "the volume is not here" in skipped("K8002", changed(healthy(), "node1", store=store))
 
 

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from symphony_doctor.api import Cluster, ConfigPitfall, Disk, Kind, Seen, Severity, Subject
 from symphony_doctor.model.configuration import ResolverBlock
 from symphony_doctor.model.jetstream import StreamState
-from symphony_doctor.model.report import Status
+from symphony_doctor.model.report import CheckStatus
 from symphony_doctor.testing import changed, healthy, judge, without
 
 from .configurations import found, with_config, with_limits
@@ -26,7 +26,7 @@ def with_live(cluster: Cluster, name: str, **numbers: int) -> Cluster:
 @pytest.mark.parametrize("nodes", [1, 3, 5])
 def test_cf003_absent(nodes: int) -> None:
     """Both limits are set, the same on all nodes and above what is stored."""
-    assert judge("CF003", healthy(nodes)).result.status is Status.PASSED
+    assert judge("CF003", healthy(nodes)).result.status is CheckStatus.PASSED
 
 
 def test_cf003_near_miss_jetstream_is_off() -> None:
@@ -117,7 +117,7 @@ def test_cf003_folds_under_the_pitfall_in_the_same_limit_alone() -> None:
 
 def test_cf004_absent() -> None:
     """Every resolver is a full one with a directory."""
-    assert judge("CF004", healthy()).result.status is Status.PASSED
+    assert judge("CF004", healthy()).result.status is CheckStatus.PASSED
 
 
 def test_cf004_near_miss_no_operator() -> None:

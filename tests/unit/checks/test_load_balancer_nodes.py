@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from symphony_doctor.api import Missing, Seen, State, Subject
-from symphony_doctor.model.report import Status
+from symphony_doctor.api import EvidenceState, Missing, Seen, Subject
+from symphony_doctor.model.report import CheckStatus
 from symphony_doctor.testing import changed, healthy, judge, replace
 
 from .balancers import HANDSHAKE, PORTS, findings, http, listening, location, on_three_hosts, outcome, upstream
@@ -15,49 +15,49 @@ FOUR = "10.0.0.1:9222, 10.0.0.2:9222, 10.0.0.3:9222 and 10.0.0.4:9222"
 
 def test_lb001_absent() -> None:
     """Every node is in every upstream of the product's page."""
-    assert judge("LB001", healthy(3)).result.status is Status.PASSED
+    assert judge("LB001", healthy(3)).result.status is CheckStatus.PASSED
 
 
 def test_lb001_near_miss_addresses_of_unknown_hosts() -> None:
     """As many addresses as nodes with that port: they are the nodes, though it cannot be told which is which."""
     text = http(upstream("ui", "10.0.0.1:8080", "10.0.0.2:8080", "10.0.0.3:8080"), location("/", "http://ui"))
-    assert outcome("LB001", on_three_hosts(), text) == (Status.PASSED, "")
+    assert outcome("LB001", on_three_hosts(), text) == (CheckStatus.PASSED, "")
 
 
 def test_lb001_near_miss_another_application() -> None:
     """A server on a port of the nodes, beside upstreams with their hosts, is of another application."""
     ui = upstream("ui", *(f"node{number}.example.com:8080" for number in (1, 2, 3)))
     text = http(ui, upstream("wiki", "wiki.example.com:8080"), location("/", "http://ui"))
-    assert outcome("LB001", on_three_hosts(), text) == (Status.PASSED, "")
+    assert outcome("LB001", on_three_hosts(), text) == (CheckStatus.PASSED, "")
 
 
 def test_lb001_near_miss_a_node_of_which_nothing_is_known() -> None:
     """A server may be the node whose addresses are not known: nothing is said of it."""
-    cluster = changed(on_three_hosts(), "node3", listeners=Missing(State.DENIED, "permission denied"))
+    cluster = changed(on_three_hosts(), "node3", listeners=Missing(EvidenceState.DENIED, "permission denied"))
     servers = (f"node{number}.example.com:8080" for number in (1, 2, 4))
     text = http(upstream("ui", *servers), location("/", "http://ui"))
-    assert outcome("LB001", cluster, text) == (Status.SKIPPED, "node3: permission denied")
+    assert outcome("LB001", cluster, text) == (CheckStatus.SKIPPED, "node3: permission denied")
 
 
 def test_lb001_near_miss_a_node_without_websocket() -> None:
     """A node that has no WebSocket port by its configuration is not missing in any upstream."""
     listeners = on_three_hosts().nodes[2].listeners.get()
-    without = replace(listeners, websocket=Missing(State.ABSENT, "no websocket block"))
+    without = replace(listeners, websocket=Missing(EvidenceState.ABSENT, "no websocket block"))
     cluster = changed(on_three_hosts(), "node3", listeners=Seen(without, "nats.config"))
     text = http(upstream("ws", "node1.example.com:9222", "node2.example.com:9222"), location("/ws", "http://ws"))
-    assert outcome("LB001", cluster, text) == (Status.PASSED, "")
+    assert outcome("LB001", cluster, text) == (CheckStatus.PASSED, "")
 
 
 def test_lb001_near_miss_one_node() -> None:
     """A single node behind a proxy of its own."""
     text = http(location("/", "http://node1:8080"), location("/ws", "http://node1:9222", HANDSHAKE))
-    assert outcome("LB001", healthy(1), text) == (Status.PASSED, "")
+    assert outcome("LB001", healthy(1), text) == (CheckStatus.PASSED, "")
 
 
 def test_lb001_near_miss_a_node_s_own_proxy() -> None:
     """Where nodes are on several hosts, localhost is one of them, and it cannot be told which."""
     status, reason = outcome("LB001", on_three_hosts(), http(location("/", "http://localhost:8080")))
-    assert status is Status.SKIPPED
+    assert status is CheckStatus.SKIPPED
     assert "unknown whether localhost:8080" in reason
 
 
@@ -65,7 +65,7 @@ def test_lb001_near_miss_a_socket_file() -> None:
     """What is behind a socket file is not told by the configuration."""
     text = http(upstream("ui", "node1.example.com:8080", "unix:/run/ui.sock"), location("/", "http://ui"))
     status, reason = outcome("LB001", on_three_hosts(), text)
-    assert status is Status.SKIPPED
+    assert status is CheckStatus.SKIPPED
     assert "unix:/run/ui.sock" in reason
 
 
@@ -73,7 +73,7 @@ def test_lb001_near_miss_an_upstream_that_nothing_uses() -> None:
     """An upstream that is left over gets no traffic."""
     full = upstream("ui", *(f"node{number}.example.com:8080" for number in (1, 2, 3)))
     old = upstream("old", "node1.example.com:8080", "node2.example.com:8080")
-    assert outcome("LB001", on_three_hosts(), http(full, old, location("/", "http://ui"))) == (Status.PASSED, "")
+    assert outcome("LB001", on_three_hosts(), http(full, old, location("/", "http://ui"))) == (CheckStatus.PASSED, "")
 
 
 def test_lb001_near_miss_one_node_under_two_names() -> None:
@@ -82,7 +82,10 @@ def test_lb001_near_miss_one_node_under_two_names() -> None:
     servers = ("node1.example.com:8080", "node2.example.com:8080", "node3.example.com:8080")
     for more in ("", " down"):
         text = http(upstream("ui", *servers, f"10.0.0.3:8080{more}"), location("/", "http://ui"))
-        assert outcome("LB001", changed(on_three_hosts(), "node3", listeners=listeners), text) == (Status.PASSED, "")
+        assert outcome("LB001", changed(on_three_hosts(), "node3", listeners=listeners), text) == (
+            CheckStatus.PASSED,
+            "",
+        )
 
 
 @pytest.mark.parametrize(

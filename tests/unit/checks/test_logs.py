@@ -8,10 +8,10 @@ import pytest
 from msgspec.structs import replace
 
 from symphony_doctor.model.cluster import Cluster
-from symphony_doctor.model.evidence import Missing, Seen, State
+from symphony_doctor.model.evidence import EvidenceState, Missing, Seen
 from symphony_doctor.model.instance import Instance
 from symphony_doctor.model.log import Log
-from symphony_doctor.model.report import Status
+from symphony_doctor.model.report import CheckStatus
 from symphony_doctor.testing import NOW, USER, changed, healthy, judge, log
 
 from .judging import causes
@@ -19,7 +19,7 @@ from .log_events import KINDS, event, logged
 
 
 def passes(code: str, cluster: Cluster) -> bool:
-    return judge(code, cluster).result.status is Status.PASSED
+    return judge(code, cluster).result.status is CheckStatus.PASSED
 
 
 def assert_found(code: str, cluster: Cluster) -> None:
@@ -45,16 +45,16 @@ def copied(code: str, days: float, *, ago: float = 2.0) -> Cluster:
 @pytest.mark.parametrize("code", KINDS)
 def test_a_log_copied_days_ago_is_judged_by_its_own_end(code: str) -> None:
     """Where nothing else is known of the server; after a week it is history."""
-    unknown = Missing(State.NOT_ASKED, "no network")
+    unknown = Missing(EvidenceState.NOT_ASKED, "no network")
     assert_found(code, changed(copied(code, 5), "node2", server=unknown))
     outcome = judge(code, changed(copied(code, 8), "node2", server=unknown))
-    assert outcome.result.status is Status.SKIPPED
+    assert outcome.result.status is CheckStatus.SKIPPED
     assert "does not show the current state" in outcome.result.reason
 
 
 @pytest.mark.parametrize("code", KINDS)
 def test_an_old_log_tells_nothing_of_a_server_that_runs(code: str) -> None:
-    assert judge(code, copied(code, 0.1)).result.status is Status.SKIPPED
+    assert judge(code, copied(code, 0.1)).result.status is CheckStatus.SKIPPED
 
 
 @pytest.mark.parametrize("code", KINDS)
@@ -106,7 +106,7 @@ def test_how_long_each_complaint_must_last(code: str, seconds: float) -> None:
 
 
 def test_a_copied_log_that_went_on_without_the_complaint_is_well() -> None:
-    cluster = changed(copied("LG004", 5, ago=3000), "node2", server=Missing(State.NOT_ASKED, "no network"))
+    cluster = changed(copied("LG004", 5, ago=3000), "node2", server=Missing(EvidenceState.NOT_ASKED, "no network"))
     assert passes("LG004", cluster)
 
 
@@ -122,7 +122,7 @@ def test_without_the_network_the_process_shows_that_a_log_is_silent(is_running: 
     """A peer has returned. The routes to it were the last thing that the server logged."""
     complaint = event("LG004", ago=400, routes_since=4)
     cluster = logged("LG004", complaint, last_at=NOW - 399, is_original=True)
-    untried = Missing(State.NOT_ASKED, "no network")
+    untried = Missing(EvidenceState.NOT_ASKED, "no network")
     instance = Seen(Instance("symphony", is_running=is_running), "unit")
     cluster = changed(cluster, "node2", server=untried, running=untried, instance=instance)
     assert passes("LG004", cluster) is bool(is_running)
@@ -143,9 +143,9 @@ def test_a_log_that_ends_with_an_orderly_stop_is_over(code: str) -> None:
 
 @pytest.mark.parametrize("code", KINDS)
 def test_no_log_is_no_health(code: str) -> None:
-    missing = Missing(State.NOT_ASKED, "nats.config names no log file")
+    missing = Missing(EvidenceState.NOT_ASKED, "nats.config names no log file")
     outcome = judge(code, changed(healthy(3), "node2", log=missing))
-    assert (outcome.result.status, outcome.result.unproven) == (Status.SKIPPED, False)
+    assert (outcome.result.status, outcome.result.unproven) == (CheckStatus.SKIPPED, False)
 
 
 def test_lg001_absent_after_quorum() -> None:

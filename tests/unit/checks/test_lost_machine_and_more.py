@@ -15,7 +15,7 @@ from symphony_doctor.errors import InputError
 from symphony_doctor.join.torn_members import has_meta_group, require_nothing_newer
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Missing, Reason
-from symphony_doctor.model.offers import carrying
+from symphony_doctor.model.offers import carrying_options
 from symphony_doctor.operations.shell import NodeShell
 from symphony_doctor.safety.lost_machines import can_take_store_of, voters
 from symphony_doctor.sources.node.directory import NodeDirectory
@@ -85,5 +85,5 @@ def test_join_keeps_a_store_with_newer_messages(tree: Tree, stream: str, last: i
 def test_ssh_is_not_asked_for_if_it_was_given() -> None:
     unread = Missing.of(Reason.NO_DIRECTORY)
     assert "--ssh" in unread.why
-    with carrying(cluster=("--ssh",)):
+    with carrying_options(cluster=("--ssh",)):
         assert unread.why == "its files were not read (--node ssh://HOST/DIR)"

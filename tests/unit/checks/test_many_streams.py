@@ -11,7 +11,7 @@ from symphony_doctor.checks.remedies import backups, identities, replacing, repl
 
 from symphony_doctor.api import Cluster, Remedy, StreamKey
 from symphony_doctor.legacy.commands import with_procedure
-from symphony_doctor.steps.render import Renderer
+from symphony_doctor.steps.render import RemedyRenderer
 from symphony_doctor.testing import USER
 
 from .meta_groups import write_stream
@@ -40,7 +40,7 @@ def tree(tmp_path: Path, keys: Keys) -> Tree:
 
 def assert_covers(cluster: Cluster, remedy: Remedy, keys: Iterable[StreamKey], *parts: str) -> None:
     """Assert for each of the ``parts`` that the commands which contain it name all streams, at most 50 at once."""
-    commands = Renderer(cluster).commands(with_procedure(remedy).procedure)
+    commands = RemedyRenderer(cluster).commands(with_procedure(remedy).procedure)
     lines = [" ".join((*command.arguments, *command.pipe)) for command in commands]
     for part in parts:
         names_of_lines = [set(re.findall(r"MANY-\d+", line)) for line in lines if part in line]

@@ -5,9 +5,9 @@ from __future__ import annotations
 from pathlib import Path
 
 from symphony_doctor.model.cluster import Cluster, ConfiguredRoute
-from symphony_doctor.model.evidence import Missing, Seen, State
+from symphony_doctor.model.evidence import EvidenceState, Missing, Seen
 from symphony_doctor.model.finding import EvidenceEntry, Subject
-from symphony_doctor.model.report import Status
+from symphony_doctor.model.report import CheckStatus
 from symphony_doctor.model.server import Route, RouteGreeting, Running
 from symphony_doctor.testing import changed, healthy, judge
 
@@ -89,7 +89,7 @@ def test_rt006_near_miss_smaller_pool_and_no_pinned_accounts() -> None:
 def test_rt006_near_miss_a_node_that_is_down() -> None:
     """A server that is down has no routes: that is QU002, and the mesh of the others is whole."""
     cluster = unlinked(unlinked(healthy(), "node1", "node3"), "node2", "node3")
-    down = Missing(State.UNREACHABLE, "its server is down")
+    down = Missing(EvidenceState.UNREACHABLE, "its server is down")
     cluster = changed(
         cluster, "node3", running=Seen(Running(up=False, how="connection refused"), "INFO"), routes=down, server=down
     )
@@ -100,10 +100,10 @@ def test_rt006_near_miss_a_server_that_restarts() -> None:
     """It was met in two starts, so nothing is known of its routes; that the other end has none yet proves nothing."""
     cluster = unlinked(healthy(), "node1", "node2")
     assert len(judge("RT006", cluster).findings) == 1
-    moving = Missing(State.CONTRADICTORY, "node2 restarted while it was asked")
+    moving = Missing(EvidenceState.CONTRADICTORY, "node2 restarted while it was asked")
     outcome = judge("RT006", changed(cluster, "node2", routes=moving, server=moving))
     assert outcome.findings == ()
-    assert outcome.result.status is Status.SKIPPED
+    assert outcome.result.status is CheckStatus.SKIPPED
 
 
 def test_rt006_fault_a_pair_is_one_finding_with_both_sides() -> None:
@@ -128,7 +128,7 @@ def test_rt006_advises_no_restart_of_a_node_whose_peer_may_have_lost_all_others(
     def advises_restart(cluster: Cluster) -> bool:
         return any("Restart Symphony on node1" in remedy.title for remedy in only("RT006", cluster).remedies)
 
-    unknown = Missing(State.NOT_ASKED, "no credentials")
+    unknown = Missing(EvidenceState.NOT_ASKED, "no credentials")
     node3_reports_node2 = changed(unlinked(healthy(), "node1", "node2"), "node2", routes=unknown)
     assert advises_restart(node3_reports_node2)
     assert not advises_restart(changed(node3_reports_node2, "node3", routes=unknown))
@@ -156,7 +156,7 @@ def test_rt006_fault_a_node_that_lost_all_others_is_one_finding() -> None:
 def test_rt006_fault_by_the_word_of_one() -> None:
     """Of two servers one alone could be asked: it has no route to the other."""
     cluster = unlinked(healthy(2), "node1", "node2")
-    finding = only("RT006", changed(cluster, "node2", routes=Missing(State.NOT_ASKED, "no credentials")))
+    finding = only("RT006", changed(cluster, "node2", routes=Missing(EvidenceState.NOT_ASKED, "no credentials")))
     assert [entry.source for entry in finding.evidence] == ["node1"]
 
 

@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from symphony_doctor.model.cluster import Cluster
-from symphony_doctor.model.evidence import Missing, Seen, State
+from symphony_doctor.model.evidence import EvidenceState, Missing, Seen
 from symphony_doctor.model.server import Running
 from symphony_doctor.testing import NOW, changed, healthy, judge
 
@@ -53,7 +53,7 @@ def test_js006_near_miss_leader_by_another_name_than_the_directory() -> None:
 
 def test_js006_near_miss_a_server_that_was_not_heard() -> None:
     """A server that did not answer follows nobody otherwise: the check is skipped and says for which."""
-    cluster = changed(healthy(), "node2", jetstream=Missing(State.TIMED_OUT, "JSZ was not answered in time"))
+    cluster = changed(healthy(), "node2", jetstream=Missing(EvidenceState.TIMED_OUT, "JSZ was not answered in time"))
     assert skipped("JS006", cluster).startswith("node2: ")
 
 
@@ -119,7 +119,7 @@ def test_js006_fault_of_a_minority_offers_to_force_its_quorum() -> None:
         cluster = following(cluster, name, "")
     for name in ("node3", "node4", "node5"):
         stopped = Seen(Running(up=False, how="refuses"), "n")
-        cluster = changed(cluster, name, running=stopped, jetstream=Missing(State.UNREACHABLE, "refuses", "n"))
+        cluster = changed(cluster, name, running=stopped, jetstream=Missing(EvidenceState.UNREACHABLE, "refuses", "n"))
     assert any('{"quorum_needed":2}' in line for line in only("JS006", cluster).remedies[1].lines)
 
 

@@ -119,7 +119,7 @@ def test_cf014_fault_store_dir_was_dropped() -> None:
     assert remedy.title.startswith("Set jetstream.store_dir back to /data/storage ")
     # the other nodes have another value, so the action must take the one in use
     assert (remedy.action, dict(remedy.parameters)["value"]) == ("config.set", "/data/storage")
-    assert Gate(cluster).objections(("node2",), Operation.RESTART)
+    assert Gate(cluster).gate_refusals(("node2",), Operation.RESTART)
 
 
 @pytest.mark.parametrize("store_in_use", ["/tmp/nats/jetstream", ""])  # noqa: S108 - the server's default

@@ -11,7 +11,7 @@ from symphony_doctor.engine.diagnose import diagnose
 from symphony_doctor.model.instance import DeniedData, Instance, Invocation, UnitStart
 from symphony_doctor.model.jetstream import MetaView, Position, StoreLayout, UnusedStore
 from symphony_doctor.model.steps import ChangeOwner, CopyFiles, MakeDirectory, Move, MoveTorn, Pause, Start, Stop, Wait
-from symphony_doctor.safety.gate import Gate, Ground
+from symphony_doctor.safety.gate import Gate, RefusalKind
 from symphony_doctor.safety.store_damage import META_GROUP, StoreDamages
 from symphony_doctor.steps.rebuild import rebuild
 from symphony_doctor.testing import NOW, SYSTEM, USER, changed, healthy, installed_checks, judge
@@ -69,7 +69,9 @@ def test_only_a_server_that_started_with_the_wrong_owner_is_restarted(changed_at
 
 def test_a_wrong_owner_explains_a_node_that_is_down_and_forbids_a_restart():
     cluster = owned_by_root(with_groups(), "node2", NOW - 10)
-    assert [objection.ground for objection in Gate(cluster).objections(["node2"])][:1] == [Ground.CONFIGURATION]
+    assert [gate_refusal.ground for gate_refusal in Gate(cluster).gate_refusals(["node2"])][:1] == [
+        RefusalKind.CONFIGURATION
+    ]
     assert causes(stopped(cluster, "node2"), "QU002", "JS037") == {"quorum": "JS037"}
     assert bring_up(stopped(cluster, "node2"), ["node2"]) == ()
 
@@ -126,7 +128,7 @@ def test_a_stopped_node_with_a_log_but_no_messages_is_rebuilt_after_the_others_h
 def test_no_rebuild_while_only_one_other_node_has_the_stream(weaken):
     cluster = weaken(torn(with_groups(), "node2", without_blocks=[JOBS]))
     node = node_of(cluster, "node2")
-    reason = StoreDamages(cluster).of(node).obstacle
+    reason = StoreDamages(cluster).of(node).refusal
     assert "too few other nodes" in reason
     assert reason.endswith("KV_jobs")
     assert rebuild(cluster, node) is None

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from symphony_doctor.api import Cluster, ConfigPitfall, Seen, Subject
 from symphony_doctor.formats.nats.config import Pitfall, parse, pitfalls
 from symphony_doctor.model.configuration import Setting
-from symphony_doctor.model.report import Status
+from symphony_doctor.model.report import CheckStatus
 from symphony_doctor.testing import changed, healthy, judge
 
 from .configurations import with_pitfall
@@ -110,7 +110,7 @@ def test_no_value_is_shown_but_numbers() -> None:
 @pytest.mark.parametrize("nodes", [1, 3, 5])
 def test_cf010_absent(nodes: int) -> None:
     """Every value is read as it is written."""
-    assert judge("CF010", healthy(nodes)).result.status is Status.PASSED
+    assert judge("CF010", healthy(nodes)).result.status is CheckStatus.PASSED
 
 
 def test_cf010_one_finding_for_all_nodes_that_have_it() -> None:

@@ -8,7 +8,7 @@ from symphony_doctor.api import Cluster, Kind, Seen, Severity, Subject
 from symphony_doctor.model.cluster import ConfiguredRoute
 from symphony_doctor.model.configuration import Listen, RouteAddress
 from symphony_doctor.model.evidence import NOT_ASKED
-from symphony_doctor.model.report import Status
+from symphony_doctor.model.report import CheckStatus
 from symphony_doctor.testing import changed, healthy, judge, replace, without
 
 from .configurations import config_of, found, with_config
@@ -39,7 +39,7 @@ def local(cluster: Cluster) -> Cluster:
 
 def test_cf007_absent() -> None:
     """All nodes are on one host, and every port is of one node alone."""
-    assert judge("CF007", local(healthy())).result.status is Status.PASSED
+    assert judge("CF007", local(healthy())).result.status is CheckStatus.PASSED
 
 
 def test_cf007_loopback_has_several_names() -> None:
@@ -82,7 +82,7 @@ def test_cf007_near_miss_one_node_is_elsewhere() -> None:
 
 def test_cf007_near_miss_same_ports_on_different_hosts() -> None:
     """Nodes on servers of their own may all have the same ports."""
-    assert judge("CF007", healthy(5)).result.status is Status.PASSED
+    assert judge("CF007", healthy(5)).result.status is CheckStatus.PASSED
 
 
 def test_cf007_near_miss_clients_on_loopback_of_different_hosts() -> None:
@@ -90,7 +90,7 @@ def test_cf007_near_miss_clients_on_loopback_of_different_hosts() -> None:
     cluster = healthy()
     for name in ("node1", "node2"):
         cluster = with_config(cluster, name, client=Listen("127.0.0.1", 4222, "n:2:1"))
-    assert judge("CF007", cluster).result.status is Status.PASSED
+    assert judge("CF007", cluster).result.status is CheckStatus.PASSED
 
 
 def test_cf007_near_miss_different_addresses_of_one_host() -> None:
@@ -98,7 +98,7 @@ def test_cf007_near_miss_different_addresses_of_one_host() -> None:
     cluster = local(healthy())
     for name, host in (("node1", "127.0.0.1"), ("node2", "127.0.0.2")):
         cluster = with_config(cluster, name, client=Listen(host, 4222, "n:2:1"))
-    assert judge("CF007", cluster).result.status is Status.PASSED
+    assert judge("CF007", cluster).result.status is CheckStatus.PASSED
 
 
 @pytest.mark.parametrize("host", ["localhost", "127.0.0.1", "::1"])

@@ -7,8 +7,16 @@ from msgspec.structs import replace
 
 from symphony_doctor.api import Cluster, Finding, Missing, Reason, Remedy, Running, Seen, Severity, Subject, check
 from symphony_doctor.engine.diagnose import diagnose
-from symphony_doctor.model.steps import Aside, CopyConfiguration, CopyFiles, MakeDirectory, Move, MoveAside, Nats
-from symphony_doctor.safety.premises import check_premises
+from symphony_doctor.model.steps import (
+    BackupLocation,
+    CopyConfiguration,
+    CopyFiles,
+    MakeDirectory,
+    Move,
+    MoveAside,
+    Nats,
+)
+from symphony_doctor.safety.premises import check_preconditions
 from symphony_doctor.testing import USER, changed, healthy
 
 from .node_data import node_of
@@ -29,7 +37,7 @@ def emptied() -> Cluster:
 
 
 @pytest.mark.parametrize(
-    ("cluster", "step", "false_premise"),
+    ("cluster", "step", "failed_precondition"),
     [
         (without(store=STORE), MOVE, f"{STORE} does not exist on node2"),
         (emptied(), COPY, "the store of node2 has vanished"),
@@ -39,33 +47,35 @@ def emptied() -> Cluster:
         (without(account_files="/node2/accounts"), replace(COPY, path="/node2/accounts"), "/node2/accounts does not"),
     ],
 )
-def test_a_step_that_needs_what_is_missing(cluster, step, false_premise):
-    assert check_premises(cluster, [step]).false_premise.startswith(false_premise)
-    assert check_premises(healthy(), [step]).steps == (step,)
+def test_a_step_that_needs_what_is_missing(cluster, step, failed_precondition):
+    assert check_preconditions(cluster, [step]).failed_precondition.startswith(failed_precondition)
+    assert check_preconditions(healthy(), [step]).steps == (step,)
 
 
 @pytest.mark.parametrize(("stream", "is_missing"), [("KV_jobs", False), ("KV_gone", True)])
 def test_the_directory_of_a_stream_must_be_listed(stream, is_missing):
     cluster = changed(healthy(), "node2", stream_directories=Seen(healthy().nodes[1].stream_directories.get(), STORE))
     step = replace(COPY, members=(f"jetstream/{USER}/streams/{stream}",))
-    assert bool(check_premises(cluster, [step]).false_premise) == is_missing
+    assert bool(check_preconditions(cluster, [step]).failed_precondition) == is_missing
 
 
 @pytest.mark.parametrize(("account", "is_missing"), [(USER, False), ("A" * 56, True)])
 def test_a_jwt_is_pushed_from_a_node_that_has_it(account, is_missing):
     path = f"{node_of(healthy(), 'node2').account_files.where}/{account}.jwt"
     push = Nats(("req", "$SYS.REQ.CLAIMS.UPDATE"), input=path, node="node2")
-    assert bool(check_premises(healthy(), [push]).false_premise) == is_missing
+    assert bool(check_preconditions(healthy(), [push]).failed_precondition) == is_missing
 
 
 def test_what_was_not_read_or_is_created_first_is_not_missing():
     unread = changed(healthy(), "node2", store=Missing.of(Reason.PERMISSION_DENIED, STORE))
-    assert not check_premises(unread, [MOVE]).false_premise
-    assert not check_premises(without(store=STORE), [MakeDirectory(STORE, node="node2"), MOVE]).false_premise
+    assert not check_preconditions(unread, [MOVE]).failed_precondition
+    assert not check_preconditions(without(store=STORE), [MakeDirectory(STORE, node="node2"), MOVE]).failed_precondition
 
 
 def test_nothing_is_moved_aside_that_does_not_exist():
-    assert check_premises(without(store=STORE), [MoveAside(STORE, Aside(STORE), node="node2")]).steps == ()
+    assert (
+        check_preconditions(without(store=STORE), [MoveAside(STORE, BackupLocation(STORE), node="node2")]).steps == ()
+    )
 
 
 def test_the_report_withholds_the_remedy_of_any_check():

@@ -9,14 +9,14 @@ import pytest
 from msgspec.structs import replace
 from symphony_doctor.checks.remedies import backups, replicas
 
-from symphony_doctor.api import Cluster, Consumer, Missing, Remedy, Seen, State, StreamKey, StreamState
+from symphony_doctor.api import Cluster, Consumer, EvidenceState, Missing, Remedy, Seen, StreamKey, StreamState
 from symphony_doctor.legacy.commands import with_procedure
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.identity import Tier
 from symphony_doctor.model.server import Running
-from symphony_doctor.safety.scaling import ONLY_ONE_REPLICA, obstacle
-from symphony_doctor.steps.render import Renderer
-from symphony_doctor.steps.surroundings import Access, Surroundings
+from symphony_doctor.safety.scaling import ONLY_ONE_REPLICA, scaling_refusal
+from symphony_doctor.steps.render import RemedyRenderer
+from symphony_doctor.steps.surroundings import NatsCliAccess, Surroundings
 from symphony_doctor.testing import NOW, SYSTEM, USER, changed, healthy, log, stream_state
 
 from .judging import jetstream_of, only
@@ -55,7 +55,7 @@ def printed_counts(remedy: Remedy) -> list[int]:
 
 
 def rendered(cluster: Cluster, remedy: Remedy, surroundings: Surroundings | None = None) -> Remedy:
-    commands = Renderer(cluster, surroundings).commands(with_procedure(remedy).procedure)
+    commands = RemedyRenderer(cluster, surroundings).commands(with_procedure(remedy).procedure)
     return replace(remedy, commands=commands)
 
 
@@ -84,7 +84,7 @@ def copied_again(retention: str, version: str) -> Remedy:
     assert stream is not None
     finding = only("JS001", cluster_with(orders(1)))
     remedy = with_procedure(replicas.refill(cluster, stream))
-    return Renderer(cluster).remedies(replace(finding, remedies=(remedy,)))[0]
+    return RemedyRenderer(cluster).remedies(replace(finding, remedies=(remedy,)))[0]
 
 
 @pytest.mark.quick_cases(18)
@@ -140,7 +140,7 @@ def test_js011_keeps_the_only_copy_of_a_consumer_without_a_durable_name() -> Non
 
 
 def holder_down(state: StreamState, version: str = "2.15.1") -> Cluster:
-    gone = Missing(State.UNREACHABLE, "its server is down")
+    gone = Missing(EvidenceState.UNREACHABLE, "its server is down")
     stopped = Seen(Running(up=False, how="connection refused"), "INFO")
     cluster = changed(cluster_with(state, version), "node1", running=stopped, jetstream=gone, server=gone)
     cluster = changed(cluster, "node1", log=Seen((log("node1", last_at=NOW - 3600),), "nats.log"))
@@ -170,7 +170,7 @@ def test_a_procedure_keeps_its_steps_beside_an_action_of_another_kind() -> None:
     cluster = cluster_with(orders(1))
     by_hand = backups.back_up_and_restore(cluster, {"node1": (ORDERS,)}, is_new=True)
     finding = replace(only("JS001", cluster), remedies=(with_procedure(replace(by_hand, action="cluster.join")),))
-    (remedy,) = Renderer(cluster).remedies(finding)
+    (remedy,) = RemedyRenderer(cluster).remedies(finding)
     assert remedy.title == by_hand.title
     assert remedy.lines[-1].startswith(FIX)
 
@@ -179,7 +179,7 @@ def test_one_command_of_the_doctor_scales_all_streams_with_all_credentials() -> 
     cluster = plus(cluster_with(orders(1)), stream_state("EVENTS", USER, ["node1"]))
     remedy = replicas.bring_back(cluster, ("node1",), (ORDERS, StreamKey(USER, "EVENTS")))
     system = ("--creds", "/system.creds")
-    access = Access("n1:4222", credentials=system, accounts={USER: ("--creds", "/alice.creds"), SYSTEM: system})
+    access = NatsCliAccess("n1:4222", credentials=system, accounts={USER: ("--creds", "/alice.creds"), SYSTEM: system})
     lines = rendered(cluster, remedy, Surroundings(access=access, options=("--ssh",))).lines
     assert [line for line in lines if " fix " in line] == [f"{FIX}--temporary-keys --repair-creds /alice.creds --ssh"]
 
@@ -192,7 +192,7 @@ def test_a_removed_node_leaves_only_when_no_stream_has_too_few_replicas() -> Non
 
 
 def test_a_server_of_unknown_version_counts_as_an_old_one() -> None:
-    cluster = changed(cluster_with(orders(1)), "node3", version=Missing(State.UNREACHABLE, "timed out"))
+    cluster = changed(cluster_with(orders(1)), "node3", version=Missing(EvidenceState.UNREACHABLE, "timed out"))
     assert "on old versions of NATS" in only("JS001", cluster).remedies[0].title
 
 
@@ -237,7 +237,7 @@ def test_js001_only_notes_a_stream_that_cannot_have_replicas() -> None:
     finding = only("JS001", cluster_with(orders(1, persist_mode="async")))
     assert finding.severity is Severity.INFO
     assert [(remedy.action, remedy.lines) for remedy in finding.remedies] == [(None, ())]
-    assert obstacle({"persist_mode": "async"}, {}, "2.15.1") == ONLY_ONE_REPLICA
+    assert scaling_refusal({"persist_mode": "async"}, {}, "2.15.1") == ONLY_ONE_REPLICA
 
 
 def test_no_procedure_replicates_such_a_stream_or_removes_its_node() -> None:

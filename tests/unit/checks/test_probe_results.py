@@ -6,7 +6,7 @@ import pytest
 from symphony_doctor.checks.probe import oidc, probe
 
 from symphony_doctor.api import Missing, OidcProvider, ProbeClient, ProbeResults, ProbeStep, Reason, Seen, Severity
-from symphony_doctor.engine.run import Outcome, run
+from symphony_doctor.engine.run import CheckOutcome, run
 from symphony_doctor.model.check import Check
 from symphony_doctor.testing import healthy, replace
 
@@ -15,7 +15,7 @@ ISSUER = "https://login.test/realm"
 PROVIDER = OidcProvider(ISSUER, f"{ISSUER}/document", "symphony.config:3", ("node1",), ProbeStep(0.1))
 
 
-def outcome(code: str, results: ProbeResults) -> Outcome:
+def outcome(code: str, results: ProbeResults) -> CheckOutcome:
     return run([CHECKS[code]], replace(healthy(), probe=Seen(results, "probe")))[0]
 
 

@@ -5,13 +5,13 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.api import Cluster, Missing, Seen, Setting, Severity, State
-from symphony_doctor.model.report import Status
+from symphony_doctor.api import Cluster, EvidenceState, Missing, Seen, Setting, Severity
+from symphony_doctor.model.report import CheckStatus
 from symphony_doctor.testing import changed, healthy, judge
 
 from .balancers import HANDSHAKE, PROXIES, findings, on_one_host, outcome
 
-NOT_ASKED = Missing(State.NOT_ASKED, "not asked")
+NOT_ASKED = Missing(EvidenceState.NOT_ASKED, "not asked")
 PAGE = (PROXIES / "nginx/healthy/page.conf").read_text()
 SPECIFICATION = PAGE.replace("proxy_read_timeout 1h;", "")
 HAPROXY = (PROXIES / "haproxy/healthy/page.cfg").read_text()
@@ -41,7 +41,7 @@ def titles(cluster: Cluster, text: str) -> list[str]:
 
 def test_lb008_absent() -> None:
     """The WebSocket location has a timeout of one hour, and the stream server its default of ten minutes."""
-    assert judge("LB008", healthy(3)).result.status is Status.PASSED
+    assert judge("LB008", healthy(3)).result.status is CheckStatus.PASSED
 
 
 def test_the_example_of_the_specification_closes_idle_websockets() -> None:
@@ -54,7 +54,7 @@ def test_the_example_of_the_specification_closes_idle_websockets() -> None:
 @pytest.mark.parametrize("key", ["ping_interval", "websocket.ping_interval"])
 def test_lb008_near_miss_frequent_pings(key: str) -> None:
     """The timeout is the default of nginx, and even two ping intervals fit into it."""
-    assert outcome("LB008", configured({key: "30s"}), SPECIFICATION) == (Status.PASSED, "")
+    assert outcome("LB008", configured({key: "30s"}), SPECIFICATION) == (CheckStatus.PASSED, "")
 
 
 @pytest.mark.parametrize(
@@ -85,7 +85,7 @@ def test_varz_does_not_show_the_websocket_interval_of_other_hosts() -> None:
     cluster = configured({"websocket.ping_interval": "20s"})
     server = Seen(replace(cluster.nodes[1].server.get(), settings=(("ping_interval", "120s"),)), "VARZ")
     cluster = changed(cluster, "node2", nats_config=NOT_ASKED, server=server)
-    assert outcome("LB008", cluster, SPECIFICATION)[0] is Status.SKIPPED
+    assert outcome("LB008", cluster, SPECIFICATION)[0] is CheckStatus.SKIPPED
 
 
 def test_the_websocket_interval_does_not_apply_to_nats_clients() -> None:
@@ -97,13 +97,13 @@ def test_the_websocket_interval_does_not_apply_to_nats_clients() -> None:
 @pytest.mark.parametrize(
     ("outer", "inner", "status"),
     [
-        ("proxy_read_timeout 1h;", "", Status.PASSED),
-        ("proxy_read_timeout 1h;", "proxy_read_timeout 30s;", Status.FAILED),
-        ("location /other { proxy_read_timeout 1h; }", "", Status.FAILED),
-        ("", "proxy_read_timeout ${TIMEOUT};", Status.SKIPPED),
+        ("proxy_read_timeout 1h;", "", CheckStatus.PASSED),
+        ("proxy_read_timeout 1h;", "proxy_read_timeout 30s;", CheckStatus.FAILED),
+        ("location /other { proxy_read_timeout 1h; }", "", CheckStatus.FAILED),
+        ("", "proxy_read_timeout ${TIMEOUT};", CheckStatus.SKIPPED),
     ],
 )
-def test_nginx_inherits_the_timeout(outer: str, inner: str, status: Status) -> None:
+def test_nginx_inherits_the_timeout(outer: str, inner: str, status: CheckStatus) -> None:
     text = f"server {{ {outer} location /ws {{ proxy_pass http://127.0.0.1:9222; {HANDSHAKE} {inner} }} }}"
     assert outcome("LB008", on_one_host(), text)[0] is status
 
@@ -130,18 +130,18 @@ def test_each_node_must_expect_the_proxy_protocol() -> None:
 
 @pytest.mark.parametrize(
     ("version", "tls", "status"),
-    [("2.11.1", False, Status.FAILED), ("2.12.8", False, Status.PASSED), ("2.12.8", True, Status.FAILED),
-     ("2.12.1", False, Status.FAILED), ("2.12.9", True, Status.PASSED), ("2.14.0", True, Status.FAILED),
-     ("2.15.1", True, Status.PASSED)],
+    [("2.11.1", False, CheckStatus.FAILED), ("2.12.8", False, CheckStatus.PASSED), ("2.12.8", True, CheckStatus.FAILED),
+     ("2.12.1", False, CheckStatus.FAILED), ("2.12.9", True, CheckStatus.PASSED), ("2.14.0", True, CheckStatus.FAILED),
+     ("2.15.1", True, CheckStatus.PASSED)],
 )  # fmt: skip
-def test_the_version_decides_on_the_proxy_protocol(*, version: str, tls: bool, status: Status) -> None:
+def test_the_version_decides_on_the_proxy_protocol(*, version: str, tls: bool, status: CheckStatus) -> None:
     cluster = configured({"proxy_protocol": "true"}, tls=tls, version=version)
     assert outcome("LB004", cluster, WITH_HEADER)[0] is status
 
 
 def test_the_proxy_protocol_is_undecided_without_the_file_of_a_node() -> None:
     cluster = changed(configured({"proxy_protocol": "true"}), "node2", nats_config=NOT_ASKED)
-    assert outcome("LB004", cluster, WITH_HEADER)[0] is Status.SKIPPED
+    assert outcome("LB004", cluster, WITH_HEADER)[0] is CheckStatus.SKIPPED
 
 
 @pytest.mark.parametrize(
@@ -176,7 +176,7 @@ def test_the_severity_of_tls_termination_follows_from_the_nodes() -> None:
 def test_lb004_near_miss_tls_on_both_sides() -> None:
     """The proxy ends TLS and begins it again, toward nodes whose clients begin with TLS anyway."""
     text = ENDS_TLS.replace("proxy_pass nats_backend;", "proxy_pass nats_backend; proxy_ssl on;")
-    assert outcome("LB004", configured({"tls.handshake_first": "true"}, tls=True), text) == (Status.PASSED, "")
+    assert outcome("LB004", configured({"tls.handshake_first": "true"}, tls=True), text) == (CheckStatus.PASSED, "")
     assert len(findings("LB004", configured({}, tls=True), text)) == 1
 
 

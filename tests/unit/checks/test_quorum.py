@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from symphony_doctor.changes.restarter import operation_for
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Operation
-from symphony_doctor.model.evidence import Missing, Seen, State
+from symphony_doctor.model.evidence import EvidenceState, Missing, Seen
 from symphony_doctor.model.finding import Risk, Severity
 from symphony_doctor.model.instance import Instance
 from symphony_doctor.model.jetstream import Assignment, MetaStore, MetaView, Replica
@@ -42,7 +42,7 @@ def test_qu001_near_miss_nodes_not_known_to_be_down() -> None:
     """Nodes that could not be looked at are not known to be down."""
     cluster = healthy()
     for name in ("node2", "node3"):
-        cluster = changed(cluster, name, running=Missing(State.TIMED_OUT, "no answer"))
+        cluster = changed(cluster, name, running=Missing(EvidenceState.TIMED_OUT, "no answer"))
     assert judge("QU001", cluster).findings == ()
 
 
@@ -72,7 +72,7 @@ def test_qu002_near_miss_one_of_five_down() -> None:
 
 def test_qu002_near_miss_a_node_that_could_not_be_asked() -> None:
     """One node of five is down and one could not be asked: whether two are left to lose is not known."""
-    cluster = changed(down(healthy(5), "node4"), "node5", running=Missing(State.TIMED_OUT, "no answer"))
+    cluster = changed(down(healthy(5), "node4"), "node5", running=Missing(EvidenceState.TIMED_OUT, "no answer"))
     assert judge("QU002", cluster).findings == ()
 
 
@@ -157,7 +157,7 @@ def test_qu004_near_miss_the_quorum_is_at_risk_or_lost(nodes: int, lost: int) ->
 
 def test_qu004_near_miss_a_node_that_could_not_be_asked() -> None:
     """A node of which nothing is known is not known to be down."""
-    cluster = changed(healthy(5), "node5", running=Missing(State.TIMED_OUT, "no answer"))
+    cluster = changed(healthy(5), "node5", running=Missing(EvidenceState.TIMED_OUT, "no answer"))
     assert judge("QU004", cluster).findings == ()
 
 
@@ -171,7 +171,7 @@ def test_qu004_fault_one_of_five() -> None:
 
 def test_qu004_fault_one_is_down_and_one_could_not_be_asked() -> None:
     """Whether the quorum is at risk is not known; that a node is down is."""
-    cluster = changed(down(healthy(5), "node4"), "node5", running=Missing(State.TIMED_OUT, "no answer"))
+    cluster = changed(down(healthy(5), "node4"), "node5", running=Missing(EvidenceState.TIMED_OUT, "no answer"))
     cluster = changed(cluster, "node3", running=Seen(Running(up=False, how="connection refused"), "INFO"))
     (finding,) = judge("QU004", cluster).findings
     assert finding.nodes == ("node3", "node4")
@@ -270,7 +270,7 @@ def test_qu001_fault_removed_nodes_still_count_as_peers() -> None:
 def test_qu001_fault_removed_peers_are_known_from_a_follower_too() -> None:
     """The leader has just given up, and one server still follows it: that one leaves itself out of the peers."""
     cluster = down(with_removed(healthy(3), "node4", "node5"), "node1")
-    cluster = changed(cluster, "node1", jetstream=Missing(State.UNREACHABLE, "node1 is down"))
+    cluster = changed(cluster, "node1", jetstream=Missing(EvidenceState.UNREACHABLE, "node1 is down"))
     for name, leader in (("node2", ""), ("node3", "node2")):
         reported = jetstream_of(cluster, name)
         assert reported.meta is not None
@@ -298,7 +298,7 @@ def test_js007_near_miss_there_is_redundancy_left() -> None:
 def test_qu003_near_miss_only_greetings_were_read() -> None:
     """Two servers that greet can be two of three."""
     cluster = healthy(2)
-    late = Missing(State.TIMED_OUT, "not read in time")
+    late = Missing(EvidenceState.TIMED_OUT, "not read in time")
     for node in cluster.nodes:
         cluster = changed(cluster, node.name, nats_config=late, server=late)
     assert skipped("QU003", cluster) == "the number of nodes is unknown"
@@ -323,6 +323,6 @@ def test_only_a_process_that_has_started_no_server_is_restarted(is_running, last
 
 
 def test_a_blank_node_is_not_started_with_one_that_is_only_down() -> None:
-    absent = Missing(State.ABSENT, "it does not exist")
+    absent = Missing(EvidenceState.ABSENT, "it does not exist")
     cluster = changed(down(healthy(5), "node2", "node4"), "node4", nats_config=absent, symphony_config=absent)
     assert only("QU002", cluster).remedies[0].title.startswith("Start Symphony on node2 and check")

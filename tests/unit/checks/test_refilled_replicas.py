@@ -9,7 +9,7 @@ from symphony_doctor.api import Affected, Cluster, LogEvent, LogKind, Operation,
 from symphony_doctor.model.evidence import Missing, Reason
 from symphony_doctor.model.jetstream import Position
 from symphony_doctor.model.log import INDEX_REBUILT
-from symphony_doctor.safety.blind_restart import restart_obstacle
+from symphony_doctor.safety.blind_restart import refusal_of_key_restart
 from symphony_doctor.safety.gate import Gate
 from symphony_doctor.testing import NOW, changed, healthy, judge
 from symphony_doctor.testing.parts import log
@@ -20,7 +20,9 @@ FOUNDED = NOW - 7200
 REPLACED = NOW - 600
 
 
-def with_new_store(began_at: float = REPLACED, written_at: float = REPLACED - 5, *, is_blind: bool = True) -> Cluster:
+def with_new_store(
+    began_at: float = REPLACED, written_at: float = REPLACED - 5, *, lacks_stream_list: bool = True
+) -> Cluster:
     """Return a cluster in which the store of node3 began later, and the others have a message of its first stream."""
     cluster = healthy()
     stream = next(stream for stream in cluster.streams if "node3" in stream.directories)
@@ -29,7 +31,7 @@ def with_new_store(began_at: float = REPLACED, written_at: float = REPLACED - 5,
         store = replace(node.store.get(), began_at=FOUNDED, oldest_interest_messages=oldest)
         if node.name == "node3":
             store = replace(node.store.get(), began_at=began_at)
-        jetstream = Missing.of(Reason.NO_CREDENTIALS) if is_blind else node.jetstream
+        jetstream = Missing.of(Reason.NO_CREDENTIALS) if lacks_stream_list else node.jetstream
         cluster = changed(cluster, node.name, store=Seen(store, node.store.where), jetstream=jetstream)
     return cluster
 
@@ -48,7 +50,7 @@ def test_dl011_absent() -> None:
 
 
 NEAR_MISSES = {
-    "the servers report their replicas": {"is_blind": False},
+    "the servers report their replicas": {"lacks_stream_list": False},
     "the older messages are gone": {"written_at": REPLACED + 5},
     "the age of the store is unknown": {"began_at": 0.0},
     "the stores began together": {"began_at": FOUNDED + 0.5, "written_at": FOUNDED + 0.2},
@@ -61,9 +63,9 @@ def test_dl011_near_miss(case: str) -> None:
     assert judge("DL011", with_new_store(**NEAR_MISSES[case])).findings == ()
 
 
-def with_gap(missing: int = 30, reindexed: str = "ORDERS", *, is_blind: bool = True) -> Cluster:
+def with_gap(missing: int = 30, reindexed: str = "ORDERS", *, lacks_stream_list: bool = True) -> Cluster:
     """Return a cluster in which the blocks of ORDERS on node3 lack messages, and its server has rebuilt an index."""
-    cluster = with_new_store(began_at=FOUNDED, is_blind=is_blind)
+    cluster = with_new_store(began_at=FOUNDED, lacks_stream_list=lacks_stream_list)
     copy = StoredCopy("ACCOUNT", "ORDERS", compared=2, affected=Affected(missing))
     warning = LogEvent(LogKind.OTHER, INDEX_REBUILT, reindexed, 1, 1, REPLACED, REPLACED, "errored", "journal")
     logs = Seen((replace(log("node3"), events=(warning,)),), "journal")
@@ -76,7 +78,7 @@ def test_a_gap_after_a_rebuilt_index_is_a_risk() -> None:
     assert "ORDERS may lack messages on node3" in finding.title
 
 
-@pytest.mark.parametrize("case", [{"missing": 0}, {"reindexed": "OTHER"}, {"is_blind": False}], ids=str)
+@pytest.mark.parametrize("case", [{"missing": 0}, {"reindexed": "OTHER"}, {"lacks_stream_list": False}], ids=str)
 def test_a_rebuilt_index_or_a_gap_alone_is_no_finding(case: dict) -> None:
     assert judge("DL011", with_gap(**case)).findings == ()
 
@@ -84,5 +86,5 @@ def test_a_rebuilt_index_or_a_gap_alone_is_no_finding(case: dict) -> None:
 @pytest.mark.parametrize("cluster", [with_new_store(), with_gap()], ids=["new store", "lost block"])
 def test_only_the_doubtful_node_may_restart_for_the_system_account(cluster: Cluster) -> None:
     gate = Gate(cluster, is_preview=True)
-    obstacles = [restart_obstacle(gate, node, Operation.RESTART) for node in cluster.nodes]
-    assert ["node3 may lack messages" in obstacle for obstacle in obstacles] == [True, True, False]
+    obstacles = [refusal_of_key_restart(gate, node, Operation.RESTART) for node in cluster.nodes]
+    assert ["node3 may lack messages" in refusal for refusal in obstacles] == [True, True, False]

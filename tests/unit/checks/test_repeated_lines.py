@@ -15,7 +15,7 @@ from symphony_doctor.model.cluster import ONE_SAMPLE, Cluster, Kind
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.finding import Severity, Subject
 from symphony_doctor.model.jetstream import StreamState
-from symphony_doctor.model.report import Status
+from symphony_doctor.model.report import CheckStatus
 from symphony_doctor.model.server import Health
 from symphony_doctor.testing import NOW, USER, changed, healthy, installed_checks, without
 
@@ -214,7 +214,7 @@ def reported(cluster: Cluster) -> list[tuple[str, str]]:
     report = diagnose(installed_checks(), cluster)
     codes = [each.code for each in report.findings]
     assert next(each.status for each in report.results if each.code == "LG005") is (
-        Status.FAILED if "LG005" in codes else Status.PASSED
+        CheckStatus.FAILED if "LG005" in codes else CheckStatus.PASSED
     )
     return sorted((each.code, each.finding.subject.name) for each in report.findings)
 

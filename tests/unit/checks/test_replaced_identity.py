@@ -53,8 +53,8 @@ def test_another_identity_on_all_nodes_is_the_only_root_cause_and_has_no_move(tr
     assert (root.code, root.finding.nodes, remedy.action) == ("ID008", NODES, None)
     assert tree.identity.system.key in remedy.preconditions[0]
     assert {step.operation for step in remedy.procedure} == {None}
-    assert Gate(cluster).objections(("node1",), Operation.START)
-    assert "Restore these files first" in Prediction(cluster).obstacle(needs_quorum=False)
+    assert Gate(cluster).gate_refusals(("node1",), Operation.START)
+    assert "Restore these files first" in Prediction(cluster).refusal(needs_quorum=False)
 
 
 def test_one_node_with_the_identity_of_the_data_outweighs_the_others(tree):

@@ -8,7 +8,7 @@ import pytest
 
 from symphony_doctor.api import Cluster, Seen
 from symphony_doctor.formats.logs.digest import LogDigest
-from symphony_doctor.formats.logs.lines import Clock
+from symphony_doctor.formats.logs.lines import LogClock
 from symphony_doctor.testing import USER, changed, healthy
 
 from .judging import only, silent
@@ -20,7 +20,7 @@ MERGE = "DirResolver - Merging resulted in error: open /opt/my symphony/accounts
 
 def logged(*messages: str) -> Cluster:
     reading = LogDigest("nats.log", lambda text: text)
-    reading.begin("nats.log", 0, Clock(UTC))
+    reading.begin("nats.log", 0, LogClock(UTC))
     reading.feed("".join(f"[7] 2026/12/17 10:00:00.5 [ERR] {message}\n" for message in messages).encode())
     return changed(healthy(3), "node2", log=Seen(reading.result(truncated=False), "nats.log"))
 

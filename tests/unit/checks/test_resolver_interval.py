@@ -6,7 +6,7 @@ import pytest
 
 from symphony_doctor.api import Cluster, Subject
 from symphony_doctor.model.configuration import ResolverBlock
-from symphony_doctor.model.report import Status
+from symphony_doctor.model.report import CheckStatus
 from symphony_doctor.testing import healthy, judge, replace
 
 from .configurations import config_of, with_config
@@ -21,7 +21,7 @@ def with_interval(cluster: Cluster, name: str, interval: float | None) -> Cluste
 
 def test_cf005_absent() -> None:
     """The interval is 2 minutes on all nodes."""
-    assert judge("CF005", healthy()).result.status is Status.PASSED
+    assert judge("CF005", healthy()).result.status is CheckStatus.PASSED
 
 
 def test_cf005_near_miss_default_on_all_nodes() -> None:
@@ -29,7 +29,7 @@ def test_cf005_near_miss_default_on_all_nodes() -> None:
     cluster = healthy()
     for name in ("node1", "node2", "node3"):
         cluster = with_interval(cluster, name, None)
-    assert judge("CF005", cluster).result.status is Status.PASSED
+    assert judge("CF005", cluster).result.status is CheckStatus.PASSED
 
 
 def test_cf005_default_on_one_node_differs() -> None:

@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from symphony_doctor.model.cluster import Cluster
-from symphony_doctor.model.evidence import Missing, Seen, State
+from symphony_doctor.model.evidence import EvidenceState, Missing, Seen
 from symphony_doctor.model.log import LogEvent, LogKind
 from symphony_doctor.model.server import Route, RouteConnection
 from symphony_doctor.testing import NOW, changed, healthy
@@ -122,7 +122,7 @@ def test_rt008_near_miss_nothing_proves_it(tmp_path: Path) -> None:
 
 def from_node1(cluster: Cluster, event: LogEvent) -> Cluster:
     """Return the view from the host of node1: the files and logs of the others were not read."""
-    unread = Missing(State.NOT_ASKED, "its files were not read")
+    unread = Missing(EvidenceState.NOT_ASKED, "its files were not read")
     for name in ("node2", "node3"):
         cluster = changed(cluster, name, nats_config=unread, log=unread)
     return changed(cluster, "node1", log=Seen((log("node1", event),), "nats.log"))

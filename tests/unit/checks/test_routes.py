@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from symphony_doctor.model.cluster import Cluster, ConfiguredRoute
-from symphony_doctor.model.evidence import NOT_ASKED, Evidence, Missing, Reason, Seen, State
+from symphony_doctor.model.evidence import NOT_ASKED, Evidence, EvidenceState, Missing, Reason, Seen
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.server import RouteGreeting, Running
 from symphony_doctor.testing import changed, healthy, judge
@@ -27,7 +27,7 @@ def test_rt001_absent_on_three_nodes() -> None:
 
 def test_rt001_near_miss_one_node_alone() -> None:
     """A single node without a cluster block is in no cluster, and needs none."""
-    cluster = changed(healthy(1), "node1", cluster_name=Missing(State.ABSENT, "the server is in no cluster"))
+    cluster = changed(healthy(1), "node1", cluster_name=Missing(EvidenceState.ABSENT, "the server is in no cluster"))
     assert silent("RT001", cluster)
 
 
@@ -68,7 +68,7 @@ def test_rt001_fault_two_against_two() -> None:
 
 def test_rt001_fault_no_name_at_all() -> None:
     """A node without a cluster block is said to have no name, not another one."""
-    cluster = changed(healthy(), "node2", cluster_name=Missing(State.ABSENT, "nats.config names no cluster"))
+    cluster = changed(healthy(), "node2", cluster_name=Missing(EvidenceState.ABSENT, "nats.config names no cluster"))
     assert only("RT001", cluster).title == "node2 has no cluster name"
 
 
@@ -180,7 +180,7 @@ def test_rt003_near_miss_firewall_before_the_doctor() -> None:
 def test_rt003_near_miss_servers_on_a_busy_machine() -> None:
     """Servers that are up answer nothing in time: neither do their route ports, so nothing is said of them."""
     cluster = healthy()
-    late = Missing(State.TIMED_OUT, "ROUTEZ was not answered in time")
+    late = Missing(EvidenceState.TIMED_OUT, "ROUTEZ was not answered in time")
     for name in ("node1", "node2", "node3"):
         cluster = changed(cluster, name, routes=late)
     hangs = failing(cluster, "node1", "node2", Missing.of(Reason.NO_RESPONSE, "node2:6222"))
@@ -228,8 +228,8 @@ def test_rt003_near_miss_further_name_of_a_node_that_is_connected() -> None:
     assert silent("RT003", with_routes(cluster, "node1", *routes_of(cluster, "node1"), other))
 
 
-@pytest.mark.parametrize("state", [State.CONTRADICTORY, State.INTERRUPTED])
-def test_rt003_near_miss_what_moved_or_was_cut_short(state: State) -> None:
+@pytest.mark.parametrize("state", [EvidenceState.CONTRADICTORY, EvidenceState.INTERRUPTED])
+def test_rt003_near_miss_what_moved_or_was_cut_short(state: EvidenceState) -> None:
     """A port that was met in two starts of its server, or not tried to the end, is undecided."""
     cluster = unlinked(healthy(), "node1", "node2")
     cluster = failing(cluster, "node1", "node2", Missing(state, "node2 restarted while it was asked"))
@@ -242,7 +242,7 @@ def test_rt003_near_miss_what_moved_or_was_cut_short(state: State) -> None:
         Missing.of(Reason.UNRESOLVED, "node2:6222"),
         Missing.of(Reason.REFUSED, "node2:6222"),
         Missing.of(Reason.CONNECT_TIMED_OUT, "node2:6222"),
-        Missing(State.UNREADABLE, "an HTTP server answers"),
+        Missing(EvidenceState.UNREADABLE, "an HTTP server answers"),
     ],
     ids=lambda missing: missing.why,
 )
@@ -266,7 +266,7 @@ def test_rt002_near_miss_two_servers_of_one_name() -> None:
 
 def test_rt001_fault_one_of_three_names_what_is_to_be_set() -> None:
     """One name differs, another node has none: the usual one is set on both, and all stand in the evidence."""
-    cluster = changed(healthy(5), "node2", cluster_name=Missing(State.ABSENT, "nats.config names no cluster"))
+    cluster = changed(healthy(5), "node2", cluster_name=Missing(EvidenceState.ABSENT, "nats.config names no cluster"))
     cluster = changed(cluster, "node4", cluster_name=Seen("other", "VARZ"), nats_config=NOT_ASKED)
     finding = only("RT001", cluster)
     assert finding.title == "node2 and node4 have a different cluster name"
@@ -283,7 +283,7 @@ def test_rt001_fault_one_of_three_names_what_is_to_be_set() -> None:
 
 def test_rt001_near_miss_a_node_that_was_not_asked_is_not_without_a_name() -> None:
     """Lack of evidence is no absence: the check is skipped for that node and finds nothing."""
-    cluster = changed(healthy(), "node2", cluster_name=Missing(State.TIMED_OUT, "no answer"))
+    cluster = changed(healthy(), "node2", cluster_name=Missing(EvidenceState.TIMED_OUT, "no answer"))
     assert skipped("RT001", cluster) == "node2: no answer"
 
 
@@ -302,7 +302,7 @@ def test_rt002_fault_one_way_alone_holds_the_cluster_together() -> None:
 
 def test_rt002_fault_is_told_for_the_nodes_that_are_known_and_not_called_apart() -> None:
     """The routes of the first node could not be read: the others are judged, and nothing is said of the whole."""
-    cluster = changed(healthy(4), "node1", configured_routes=Missing(State.DENIED, "permission denied"))
+    cluster = changed(healthy(4), "node1", configured_routes=Missing(EvidenceState.DENIED, "permission denied"))
     for name in ("node2", "node3", "node4"):
         cluster = with_routes(cluster, name)
     findings = judge("RT002", cluster).findings
@@ -334,7 +334,9 @@ def test_rt002_fault_nobody_has_the_address() -> None:
 
 def test_rt003_near_miss_not_asked_is_a_gap() -> None:
     """With --offline no route is tried: nothing is known of it."""
-    cluster = failing(unlinked(healthy(), "node1", "node2"), "node1", "node2", Missing(State.NOT_ASKED, "offline"))
+    cluster = failing(
+        unlinked(healthy(), "node1", "node2"), "node1", "node2", Missing(EvidenceState.NOT_ASKED, "offline")
+    )
     assert skipped("RT003", cluster) == "node1: offline"
 
 

@@ -9,7 +9,7 @@ from symphony_doctor.model.cluster import ONE_SAMPLE, Cluster, HeldStream
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.finding import Severity, Subject
 from symphony_doctor.model.jetstream import Replica, StreamState, UpstreamState
-from symphony_doctor.model.report import Status
+from symphony_doctor.model.report import CheckStatus
 from symphony_doctor.testing import NOW, changed, healthy, judge
 
 from .judging import only, silent, with_streams
@@ -215,14 +215,14 @@ def test_js012_near_miss_a_new_stream() -> None:
 
 def test_js012_absent() -> None:
     """Every leader is the same in both samples."""
-    assert judge("JS012", after(healthy(), healthy())).result.status is Status.PASSED
+    assert judge("JS012", after(healthy(), healthy())).result.status is CheckStatus.PASSED
 
 
 def test_js012_near_miss_one_sample() -> None:
     """Nothing can be said of a leader that was looked at once: that is not health."""
     outcome = judge("JS012", replace(healthy(), earlier=ONE_SAMPLE))
     assert (outcome.result.status, outcome.result.reason) == (
-        Status.SKIPPED,
+        CheckStatus.SKIPPED,
         "only one sample was taken; use --samples 2",
     )
 

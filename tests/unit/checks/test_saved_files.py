@@ -22,7 +22,7 @@ from symphony_doctor.cli.main import run
 from symphony_doctor.errors import InputError
 from symphony_doctor.lab.identity import credentials
 from symphony_doctor.model.evidence import Missing, Reason
-from symphony_doctor.sources.logs.files import rotated
+from symphony_doctor.sources.logs.files import rotated_files
 from symphony_doctor.sources.logs.parts import tail_of
 from symphony_doctor.sources.nats.credentials import checked_tls, creds_file, sign_in
 from symphony_doctor.testing import changed
@@ -140,7 +140,7 @@ def test_rotated_logs_are_found_in_each_compression(tmp_path: Path) -> None:
     for name in (*names, "nats.log.xz.bak"):
         (tmp_path / name).touch()
 
-    assert [each.name for each in rotated(tmp_path / "nats.log")] == names
+    assert [each.name for each in rotated_files(tmp_path / "nats.log")] == names
 
 
 @pytest.mark.quick_cases(1)

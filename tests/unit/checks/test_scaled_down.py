@@ -10,7 +10,7 @@ from symphony_doctor.model.action import Refusal
 from symphony_doctor.model.kubernetes import StatefulSet
 from symphony_doctor.repairs.actions.dropped_pods import remove
 from symphony_doctor.reports.stopping import scaling_lines
-from symphony_doctor.safety.removal import Removal, Treatment, plan_removal
+from symphony_doctor.safety.removal import RemovalPlan, Treatment, plan_removal
 from symphony_doctor.testing import changed, healthy, installed_checks, rebuilt
 from symphony_doctor.testing.parts import USER, stream_state
 
@@ -80,7 +80,7 @@ def test_k8010_is_skipped_without_the_permission_for_stateful_sets() -> None:
     assert "list statefulsets" in skipped("K8010", cluster)
 
 
-def _plan(cluster: Cluster, name: str) -> Removal | Refusal:
+def _plan(cluster: Cluster, name: str) -> RemovalPlan | Refusal:
     return plan_removal(cluster, name, lambda _: True)
 
 
@@ -98,7 +98,7 @@ def test_two_remaining_pods_keep_both_copies() -> None:
 def test_only_the_last_of_more_than_three_pods_can_leave() -> None:
     assert "remove-node symphony-4" in _plan(scaled(5, 5), "node2").reason
     assert "Keep spec.replicas" in _plan(scaled(3, 3), "node3").reason
-    assert isinstance(_plan(scaled(5, 5), "node5"), Removal)
+    assert isinstance(_plan(scaled(5, 5), "node5"), RemovalPlan)
 
 
 def test_fix_refuses_if_a_dropped_pod_has_the_only_copy() -> None:

@@ -11,7 +11,7 @@ from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.finding import Remedy
 from symphony_doctor.model.identity import Tier
 from symphony_doctor.model.steps import Pause
-from symphony_doctor.steps.render import Renderer
+from symphony_doctor.steps.render import RemedyRenderer
 from symphony_doctor.steps.stream_edit import edit_stream
 from symphony_doctor.testing import USER, healthy, stream_state
 
@@ -83,7 +83,7 @@ def test_only_a_bucket_is_reapplied_with_the_nats_command_line() -> None:
 
 def test_a_command_that_asks_is_pasted_alone() -> None:
     steps = (Pause(1), edit_stream("KV_jobs", None, "--max-msgs", 10), Pause(2))
-    before, asking, after = blocks_of(Renderer(healthy()).commands(steps), in_order=True)
+    before, asking, after = blocks_of(RemedyRenderer(healthy()).commands(steps), in_order=True)
     assert (before.lines, after.lines) == (("sleep 1",), ("sleep 2",))
     assert asking.lines == ("nats stream edit KV_jobs --max-msgs 10 -f",)
     assert "alone, and answer its question" in asking.text

@@ -8,15 +8,15 @@ import pytest
 
 from symphony_doctor.model.cluster import Cluster, HeldStream, Kind
 from symphony_doctor.model.command import Command, Operation
-from symphony_doctor.model.evidence import Evidence, Missing, Seen, State
+from symphony_doctor.model.evidence import Evidence, EvidenceState, Missing, Seen
 from symphony_doctor.model.finding import EvidenceEntry, Remedy, Subject
 from symphony_doctor.model.jetstream import Assignment, MetaStore
 from symphony_doctor.model.raft import peer_id
-from symphony_doctor.model.rebuild import Part
+from symphony_doctor.model.rebuild import RebuildPart
 from symphony_doctor.model.steps import DeriveConfiguration, MoveAside, Start, Stop
 from symphony_doctor.repairs.actions.procedure import parameters_of, procedure
 from symphony_doctor.safety.prediction import Danger, Prediction
-from symphony_doctor.safety.refusal import objection
+from symphony_doctor.safety.refusal import refusal_of_forecast
 from symphony_doctor.steps import rebuild
 from symphony_doctor.testing import changed, healthy, replace, without
 from symphony_doctor.testing.parts import log
@@ -56,7 +56,7 @@ def test_rt004_fault_no_name_by_the_greeting_alone() -> None:
     cluster = changed(
         cluster,
         "node2",
-        server=Missing(State.NOT_ASKED, "no credentials"),
+        server=Missing(EvidenceState.NOT_ASKED, "no credentials"),
         greeting=Seen(replace(greeting.value, server_name="NAB", server_id="NAB"), greeting.where),
         server_name=Seen("NAB", "INFO"),
     )
@@ -66,7 +66,7 @@ def test_rt004_fault_no_name_by_the_greeting_alone() -> None:
 
 def test_rt004_fault_no_name_in_the_files_of_two_nodes() -> None:
     """Two nodes are a cluster, in which a server needs a name: the one that its directory has is set."""
-    cluster = changed(healthy(2), "node2", server_name=Missing(State.ABSENT, "not set", "node2/nats.config"))
+    cluster = changed(healthy(2), "node2", server_name=Missing(EvidenceState.ABSENT, "not set", "node2/nats.config"))
     finding = only("RT004", cluster)
     assert finding.evidence == (EvidenceEntry("node2", "node2/nats.config", "a unique server_name", "none"),)
     assert dict(finding.remedies[0].parameters) == {
@@ -76,13 +76,13 @@ def test_rt004_fault_no_name_in_the_files_of_two_nodes() -> None:
 
 def test_rt004_near_miss_a_node_that_was_not_asked() -> None:
     """Lack of evidence is no lack of a name."""
-    assert skipped("RT004", changed(healthy(), "node2", server_name=Missing(State.TIMED_OUT, "no answer")))
+    assert skipped("RT004", changed(healthy(), "node2", server_name=Missing(EvidenceState.TIMED_OUT, "no answer")))
 
 
 def test_rt004_sets_no_name_that_another_server_has() -> None:
     """node2's server has no name, node3's is called node2, and no peer is left: which name is free is for people."""
     cluster = changed(without(healthy(), Kind.JETSTREAM), "node3", server_name=Seen("node2", "VARZ"))
-    cluster = changed(cluster, "node2", server_name=Missing(State.ABSENT, "not set"))
+    cluster = changed(cluster, "node2", server_name=Missing(EvidenceState.ABSENT, "not set"))
     remedy = only("RT004", cluster).remedies[0]
     assert (remedy.action, remedy.lines[0]) == (None, "# Edit nats.config")
 
@@ -90,7 +90,7 @@ def test_rt004_sets_no_name_that_another_server_has() -> None:
 @pytest.mark.parametrize("name", ["node2 at 10.0.0.9:4222", "/opt/symphony", "node\x07"])
 def test_rt004_sets_no_name_that_a_server_cannot_have(name: str) -> None:
     cluster = healthy()
-    nameless = replace(node_of(cluster, "node2"), name=name, server_name=Missing(State.ABSENT, "not set"))
+    nameless = replace(node_of(cluster, "node2"), name=name, server_name=Missing(EvidenceState.ABSENT, "not set"))
     assert only("RT004", replace(cluster, nodes=(*cluster.nodes, nameless))).remedies[0].action is None
 
 
@@ -137,10 +137,10 @@ def _added(cluster: Cluster) -> Cluster:
 @pytest.mark.parametrize(
     ("directories", "streams", "empty"),
     [
-        (Missing(State.ABSENT, "no storage"), None, True),
-        (Missing(State.NOT_ASKED, "no directory"), Seen((), "JSZ"), True),
-        (Missing(State.NOT_ASKED, "no directory"), None, False),
-        (Missing(State.NOT_ASKED, "no directory"), Missing(State.TIMED_OUT, "no answer"), False),
+        (Missing(EvidenceState.ABSENT, "no storage"), None, True),
+        (Missing(EvidenceState.NOT_ASKED, "no directory"), Seen((), "JSZ"), True),
+        (Missing(EvidenceState.NOT_ASKED, "no directory"), None, False),
+        (Missing(EvidenceState.NOT_ASKED, "no directory"), Missing(EvidenceState.TIMED_OUT, "no answer"), False),
     ],
     ids=["no storage", "none by its server", "some by its server", "not known"],
 )
@@ -242,7 +242,7 @@ def test_rt004_renames_a_server_that_has_made_no_second_copy() -> None:
 
 
 def test_rt004_renames_no_server_whose_unread_store_may_have_a_second_copy() -> None:
-    cluster = changed(_with_copy_on_owner(), "a", stream_directories=Missing(State.DENIED, "permission denied"))
+    cluster = changed(_with_copy_on_owner(), "a", stream_directories=Missing(EvidenceState.DENIED, "permission denied"))
 
     (remedy,) = only("RT004", cluster).remedies
     assert "whether a new name would delete messages of ONLY" in remedy.title
@@ -260,7 +260,7 @@ def test_a_stopped_server_keeps_the_copy_that_it_made_under_another_name(last_na
     assert (Danger.SECOND_COPY in {loss.danger for loss in losses}) is is_refused
 
 
-_ENCRYPTED = Missing(State.NOT_ASKED, "the store is encrypted")
+_ENCRYPTED = Missing(EvidenceState.NOT_ASKED, "the store is encrypted")
 _ENCRYPTED_META = MetaStore("SYS", 3, tuple(map(peer_id, ("node1", "node2", "node3"))), 9, None, is_encrypted=True)
 
 
@@ -271,7 +271,7 @@ def _without_assignments(cluster: Cluster, *, replicas: int | None) -> Cluster:
         cluster = changed(
             cluster,
             node.name,
-            jetstream=Missing(State.NOT_ASKED, "no credentials"),
+            jetstream=Missing(EvidenceState.NOT_ASKED, "no credentials"),
             store=Seen(replace(node.store.get(), meta=Seen(_ENCRYPTED_META, "_meta_")), "storage"),
             streams=Seen(tuple(held), "storage") if replicas else Seen((), "storage", lacking=_ENCRYPTED),
         )
@@ -297,14 +297,14 @@ def test_the_start_under_another_name_is_not_safe_without_the_assignments(last_n
     cluster = changed(cluster, "node3", running=Seen(stopped, "systemd"), log=Seen((log(last_name),), "journal"))
 
     forecast = Prediction(cluster).forecast(Operation.START, ["node3"])
-    assert ("second copy on node3" in objection(Operation.START, forecast)) is is_doubted
+    assert ("second copy on node3" in refusal_of_forecast(Operation.START, forecast)) is is_doubted
 
 
 @pytest.mark.parametrize(("replicas", "is_offered"), [(None, False), (1, False), (3, True)])
 def test_no_rebuild_renames_a_server_that_may_have_a_second_copy(monkeypatch, replicas, is_offered) -> None:
     cluster = _without_assignments(_with_twins(a="node2"), replicas=replicas)
     rename = DeriveConfiguration((), "node2", "a:6222", (), "", node="a")
-    monkeypatch.setattr(rebuild, "file_repair", lambda *_: Part(("nats.config",), (rename,)))
+    monkeypatch.setattr(rebuild, "file_repair", lambda *_: RebuildPart(("nats.config",), (rename,)))
 
     assert (rebuild.rebuild(cluster, node_of(cluster, "a")) is not None) is is_offered
 

@@ -9,7 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from symphony_doctor.model.cluster import ONE_SAMPLE, Cluster
-from symphony_doctor.model.evidence import Missing, Seen, State
+from symphony_doctor.model.evidence import EvidenceState, Missing, Seen
 from symphony_doctor.model.finding import Severity, Subject
 from symphony_doctor.model.server import Health
 from symphony_doctor.sources.nats import monitoring as answers
@@ -45,7 +45,7 @@ def test_sv004_near_miss_answers_of_other_versions(answer: dict[str, object]) ->
 
 def test_sv004_near_miss_a_server_that_did_not_answer() -> None:
     """A server that was not heard is not unhealthy by its own words."""
-    outcome = judge("SV004", changed(healthy(), "node2", health=Missing(State.TIMED_OUT, "no answer")))
+    outcome = judge("SV004", changed(healthy(), "node2", health=Missing(EvidenceState.TIMED_OUT, "no answer")))
     assert outcome.findings == ()
 
 
@@ -129,5 +129,5 @@ def test_sv014_fault_changes_wait() -> None:
 def test_sv014_absent() -> None:
     """Each server has applied all that it knows, or one did not answer."""
     assert silent("SV014", stuck(0))
-    late = changed(healthy(), "node2", meta_group=Missing(State.TIMED_OUT, "no answer"))
+    late = changed(healthy(), "node2", meta_group=Missing(EvidenceState.TIMED_OUT, "no answer"))
     assert judge("SV014", late).findings == ()

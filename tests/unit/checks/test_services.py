@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.api import Cluster, ClusterInfo, Missing, Running, Seen, State, Subject, Ui, UiAnswer
-from symphony_doctor.model.report import Status
+from symphony_doctor.api import Cluster, ClusterInfo, EvidenceState, Missing, Running, Seen, Subject, Ui, UiAnswer
+from symphony_doctor.model.report import CheckStatus
 from symphony_doctor.testing import changed, healthy, judge
 
 from .judging import only, with_log
@@ -25,7 +25,7 @@ REFUSED = Seen(Ui("node2:8081", refused=True, answers=()), "node2:8081")
 @pytest.mark.parametrize("nodes", [1, 3, 5])
 def test_ui001_absent(nodes: int) -> None:
     """Every instance answers 200 to all three requests."""
-    assert judge("UI001", healthy(nodes)).result.status is Status.PASSED
+    assert judge("UI001", healthy(nodes)).result.status is CheckStatus.PASSED
 
 
 @pytest.mark.parametrize(
@@ -62,7 +62,7 @@ def test_ui001_says_the_status_where_no_component_is_named(statuses: tuple[int |
 
 def test_ui001_nothing_listens() -> None:
     """Each node is a finding of its own, and one that could not be looked at hides no other."""
-    lost = Missing(State.TIMED_OUT, "no answer")
+    lost = Missing(EvidenceState.TIMED_OUT, "no answer")
     cluster = changed(changed(healthy(), "node1", ui=lost), "node2", ui=REFUSED)
     first, second = judge("UI001", changed(cluster, "node3", ui=REFUSED)).findings
     assert (first.title, second.title) == tuple(
@@ -79,31 +79,31 @@ def test_ui001_a_login_before_one_path_hides_no_fault_of_another() -> None:
 
 def test_ui001_near_miss_a_firewall() -> None:
     """A connection that is not answered at all may be dropped on the way: nothing is concluded."""
-    dropped = Missing(State.TIMED_OUT, "node2:8081 does not answer a connection: down, or a firewall drops it")
+    dropped = Missing(EvidenceState.TIMED_OUT, "node2:8081 does not answer a connection: down, or a firewall drops it")
     outcome = judge("UI001", changed(healthy(), "node2", ui=dropped))
-    assert (outcome.result.status, outcome.result.unproven) == (Status.SKIPPED, True)
+    assert (outcome.result.status, outcome.result.unproven) == (CheckStatus.SKIPPED, True)
 
 
 def test_ui001_near_miss_nothing_is_reached_from_here() -> None:
     """Where not even the node's server can be reached, a refused port is no news of the instance."""
-    unknown = Missing(State.UNREACHABLE, "no server of the cluster answers from here")
+    unknown = Missing(EvidenceState.UNREACHABLE, "no server of the cluster answers from here")
     cluster = changed(healthy(), "node2", ui=REFUSED, running=unknown)
-    assert judge("UI001", cluster).result.status is Status.SKIPPED
+    assert judge("UI001", cluster).result.status is CheckStatus.SKIPPED
 
 
 def test_ui001_an_instance_that_answers_is_reached_though_its_server_is_not() -> None:
     """As a node that shows the wizard does; another program on that port is no news of it."""
-    unknown = Missing(State.UNREACHABLE, "no server of the cluster answers from here")
+    unknown = Missing(EvidenceState.UNREACHABLE, "no server of the cluster answers from here")
     degraded = changed(with_ui(healthy(), 200, 503, 503), "node2", running=unknown)
     assert only("UI001", degraded).title == "node2 is degraded: 503"
     other = changed(with_ui(healthy(), 404, 404, 404), "node2", running=unknown)
-    assert judge("UI001", other).result.status is Status.SKIPPED
+    assert judge("UI001", other).result.status is CheckStatus.SKIPPED
 
 
 @pytest.mark.parametrize("status", [301, 302, 303, 307, 308, 401, 403])
 def test_ui001_near_miss_something_stands_before_it(status: int) -> None:
     """A redirect or a login is no answer of the instance, and is not followed."""
-    assert judge("UI001", with_ui(healthy(), status, status, status)).result.status is Status.SKIPPED
+    assert judge("UI001", with_ui(healthy(), status, status, status)).result.status is CheckStatus.SKIPPED
 
 
 def test_a_node_that_is_down_is_said_to_be() -> None:
@@ -121,7 +121,7 @@ def refused(message: str, *, times: int, ago: float = 60) -> Cluster:
 
 def test_ui002_absent() -> None:
     """No browser was refused."""
-    assert judge("UI002", healthy()).result.status is Status.PASSED
+    assert judge("UI002", healthy()).result.status is CheckStatus.PASSED
 
 
 def test_ui002_says_which_setting_to_change() -> None:
@@ -134,7 +134,7 @@ def test_ui002_near_miss_other_handshakes() -> None:
     """A single page of another site, a refusal from yesterday, and a request that is no WebSocket handshake."""
     other = ORIGIN.replace("origin not allowed: not in the allowed list", "invalid value for header 'Upgrade'")
     for cluster in (refused(ORIGIN, times=2), refused(ORIGIN, times=9, ago=86_400), refused(other, times=9)):
-        assert judge("UI002", cluster).result.status is Status.PASSED
+        assert judge("UI002", cluster).result.status is CheckStatus.PASSED
 
 
 def with_info(cluster: Cluster, replicas: int) -> Cluster:
@@ -144,7 +144,7 @@ def with_info(cluster: Cluster, replicas: int) -> Cluster:
 @pytest.mark.parametrize(("nodes", "replicas"), [(1, 1), (2, 1), (3, 3), (4, 3), (5, 5)])
 def test_ex001_absent(nodes: int, replicas: int) -> None:
     """Extensions are told what the cluster's size asks for."""
-    assert judge("EX001", with_info(healthy(nodes), replicas)).result.status is Status.PASSED
+    assert judge("EX001", with_info(healthy(nodes), replicas)).result.status is CheckStatus.PASSED
 
 
 @pytest.mark.parametrize(("nodes", "replicas"), [(1, 3), (2, 2), (3, 1), (4, 4), (5, 3)])
@@ -155,11 +155,13 @@ def test_ex001_another_count(nodes: int, replicas: int) -> None:
     assert finding.evidence[0].actual == f"{replicas}"
 
 
-@pytest.mark.parametrize("state", [State.NOT_ASKED, State.UNREACHABLE, State.DENIED, State.UNREADABLE])
-def test_ex001_near_miss_no_answer(state: State) -> None:
+@pytest.mark.parametrize(
+    "state", [EvidenceState.NOT_ASKED, EvidenceState.UNREACHABLE, EvidenceState.DENIED, EvidenceState.UNREADABLE]
+)
+def test_ex001_near_miss_no_answer(state: EvidenceState) -> None:
     """A service that was not asked or does not answer is no agreement, and no fault either."""
     outcome = judge("EX001", replace(healthy(), cluster_info=Missing(state, "no answer")))
-    assert (outcome.result.status, outcome.result.reason) == (Status.SKIPPED, "no answer")
+    assert (outcome.result.status, outcome.result.reason) == (CheckStatus.SKIPPED, "no answer")
 
 
 @pytest.mark.parametrize(("up", "verb"), [(True, "restart"), (False, "start")])

@@ -11,9 +11,9 @@ from msgspec.structs import replace
 
 from symphony_doctor.api import Cluster, Finding, Missing, Reason, RouteConnection, Running, Seen, Severity
 from symphony_doctor.formats.logs.digest import LogDigest
-from symphony_doctor.formats.logs.lines import Clock, read_line
+from symphony_doctor.formats.logs.lines import LogClock, read_line
 from symphony_doctor.model.cluster import with_earlier
-from symphony_doctor.model.report import Status
+from symphony_doctor.model.report import CheckStatus
 from symphony_doctor.testing import NOW, changed, healthy, judge
 
 from .judging import only, silent
@@ -37,13 +37,13 @@ def sample(at: float = NOW) -> Cluster:
 
 def found(code: str, cluster: Cluster) -> tuple[Finding, ...]:
     outcome = judge(code, cluster)
-    assert outcome.result.status in {Status.PASSED, Status.FAILED}
+    assert outcome.result.status in {CheckStatus.PASSED, CheckStatus.FAILED}
     return outcome.findings
 
 
 def with_lines(cluster: Cluster, node: str, lines: list[bytes]) -> Cluster:
     reading = LogDigest("nats.log", lambda text: text)
-    reading.begin("nats.log", 0, Clock(UTC))
+    reading.begin("nats.log", 0, LogClock(UTC))
     reading.feed(b"".join(lines))
     return changed(cluster, node, log=Seen(reading.result(truncated=False), "nats.log"))
 
@@ -53,7 +53,7 @@ def recorded(version: str, since: float, now: float, nodes: tuple[str, ...] = NO
     cluster = sample(BEGIN + now)
     for node in nodes:
         lines = (FIXTURES / "stalls" / version / f"{node}.log").read_bytes().splitlines(keepends=True)
-        part = (each for each in lines if since <= (read_line(each, Clock(UTC)).at or 0) - BEGIN <= now)
+        part = (each for each in lines if since <= (read_line(each, LogClock(UTC)).at or 0) - BEGIN <= now)
         cluster = with_lines(cluster, node, [re.sub(cut, b"", each) for each in part])
     return cluster
 
@@ -97,14 +97,14 @@ def test_sv009_near_miss_kills_restarts_and_partitions(path: Path) -> None:
     """Other outages have the same lines at other intervals."""
     lines = path.read_bytes().splitlines(keepends=True)
     for end in (*(at for at, line in enumerate(lines) if at and b"Starting nats-server" in line), len(lines)):
-        cluster = sample(read_line(lines[end - 1], Clock(UTC)).at or 0)
+        cluster = sample(read_line(lines[end - 1], LogClock(UTC)).at or 0)
         assert not found("SV009", with_lines(cluster, path.parent.name, lines[:end]))
 
 
 def test_sv009_near_miss_a_peer_hands_over_its_streams_and_stops() -> None:
     """With five replicas, NATS 2.11 logs a lost quorum for the moment of that election."""
     lines = (FIXTURES / "stalls/peer-stops.log").read_bytes().splitlines(keepends=True)
-    cluster = sample(read_line(lines[-1], Clock(UTC)).at + 5)
+    cluster = sample(read_line(lines[-1], LogClock(UTC)).at + 5)
     assert not found("SV009", with_lines(cluster, "node3", lines))
     assert found("SV009", with_lines(cluster, "node3", [line for line in lines if b"connection closed" not in line]))
 

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from symphony_doctor.api import (
     Cluster,
     Disk,
+    EvidenceState,
     FatalReason,
     Finding,
     Missing,
@@ -18,10 +19,9 @@ from symphony_doctor.api import (
     Reason,
     Running,
     Seen,
-    State,
 )
 from symphony_doctor.formats.logs.digest import LogDigest
-from symphony_doctor.formats.logs.lines import Clock
+from symphony_doctor.formats.logs.lines import LogClock
 from symphony_doctor.testing import changed, healthy
 
 from .judging import causes, only, silent
@@ -72,7 +72,7 @@ TAKEN = next(text for text, (reason, _) in REASONS.items() if reason is FatalRea
 def down(log: str, name: str = "node2", cluster: Cluster | None = None) -> Cluster:
     """Let a node be down, and its log be this one."""
     reading = LogDigest("nats.log", lambda text: text)
-    reading.begin(f"/{name}/nats.log", 0, Clock(UTC))
+    reading.begin(f"/{name}/nats.log", 0, LogClock(UTC))
     reading.feed(log.encode())
     return changed(
         cluster or healthy(3),
@@ -161,7 +161,7 @@ def test_a_port_that_is_free_again_is_no_reason() -> None:
 
 def test_a_missing_certificate_keeps_a_server_from_starting() -> None:
     """It fails before it has a log: the file that nats.config names is not there."""
-    missing = Missing(State.UNREADABLE, "", "/node2/tls/server.pem", Reason.NOT_FOUND)
+    missing = Missing(EvidenceState.UNREADABLE, "", "/node2/tls/server.pem", Reason.NOT_FOUND)
     entries = Seen((PortCertificate(Port.CLIENT, "/node2/tls/server.pem", missing, live=False),), "")
     cluster = changed(down(""), "node2", certificates=entries)
     assert "The certificate file /node2/tls/server.pem does not exist" in only("CF001", cluster).detail

@@ -28,7 +28,7 @@ from symphony_doctor.model.log import FatalLine, FatalReason
 from symphony_doctor.model.server import Health, Running
 from symphony_doctor.model.stateful_sets import has_never_had_quorum
 from symphony_doctor.reports.text.screen import to_screen
-from symphony_doctor.safety.gate import Gate, Ground
+from symphony_doctor.safety.gate import Gate, RefusalKind
 from symphony_doctor.safety.rollouts import rollout_after_start
 from symphony_doctor.steps.containers import start_pod
 from symphony_doctor.testing import NOW, changed, healthy, installed_checks, judge
@@ -236,7 +236,9 @@ def test_k8016_near_miss_the_pod_of_a_deleted_claim_ends_already():
     """The volume is being replaced."""
     mounts = (replace(POD.mounts[0], is_persistent=False, deleted_claim="data-symphony-0"),)
     assert "data-symphony-0" in only("K8016", chart({"mounts": mounts})).title
-    assert Ground.VOLUME in {objection.ground for objection in Gate(chart({"mounts": mounts})).objections(["node1"])}
+    assert RefusalKind.VOLUME in {
+        gate_refusal.ground for gate_refusal in Gate(chart({"mounts": mounts})).gate_refusals(["node1"])
+    }
     assert silent("K8016", chart({"mounts": mounts, "is_terminating": True}))
 
 
@@ -258,9 +260,9 @@ def test_k8017_near_miss_the_probe_rightly_waits_for_the_server():
 @pytest.mark.parametrize("starts_in_order", [True, False])
 def test_no_pod_is_deleted_that_its_stateful_set_would_not_create_again(starts_in_order):
     gate = Gate(chart(UNREADY, starts_in_order=starts_in_order), is_preview=True)
-    texts = [objection.text for objection in gate.objections(["node2"], Operation.RESTART)]
+    texts = [gate_refusal.text for gate_refusal in gate.gate_refusals(["node2"], Operation.RESTART)]
     assert any("until symphony-0 is ready" in text for text in texts) == starts_in_order
-    assert not gate.objections(["node1"], Operation.RESTART)
+    assert not gate.gate_refusals(["node1"], Operation.RESTART)
 
 
 @pytest.mark.parametrize(
@@ -268,7 +270,9 @@ def test_no_pod_is_deleted_that_its_stateful_set_would_not_create_again(starts_i
     [(chart(domain="hedless.prod"), True), (with_service(selects_pods=False), True), (chart(), False)],
 )
 def test_no_pod_is_restarted_whose_routes_have_no_names(cluster, is_refused):
-    texts = [objection.text for objection in Gate(cluster, is_preview=True).objections(["node2"], Operation.RESTART)]
+    texts = [
+        gate_refusal.text for gate_refusal in Gate(cluster, is_preview=True).gate_refusals(["node2"], Operation.RESTART)
+    ]
     assert any("may not find the other nodes" in text for text in texts) == is_refused
 
 
@@ -359,7 +363,7 @@ def test_a_pod_behind_an_unready_one_may_be_stopped_but_not_deleted():
     gate = Gate(chart(UNREADY, starts_in_order=True))
 
     def waits_for_first_pod(operation):
-        return any("creates no pod" in objection.text for objection in gate.objections(("node2",), operation))
+        return any("creates no pod" in gate_refusal.text for gate_refusal in gate.gate_refusals(("node2",), operation))
 
     assert waits_for_first_pod(Operation.RESTART)
     assert not waits_for_first_pod(Operation.STOP)
@@ -383,7 +387,7 @@ def with_hung_second_pod(changed_fields=("resources",), first=KILLED):
     ],
 )
 def test_no_running_pod_is_replaced_with_a_template_that_fails(cluster, name, operation, is_refused):
-    texts = [objection.text for objection in Gate(cluster, is_preview=True).objections([name], operation)]
+    texts = [gate_refusal.text for gate_refusal in Gate(cluster, is_preview=True).gate_refusals([name], operation)]
     assert any("the template with which symphony-0 does not run" in text for text in texts) == is_refused
 
 

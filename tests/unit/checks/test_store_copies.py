@@ -17,12 +17,12 @@ from msgspec.structs import replace
 from symphony_doctor.api import Operation, Prediction
 from symphony_doctor.changes.access import RepairAccess
 from symphony_doctor.changes.repair_options import RepairOptions
-from symphony_doctor.changes.session import Change
+from symphony_doctor.changes.session import ConfirmedChange
 from symphony_doctor.changes.system_access import KeyPlan
 from symphony_doctor.engine.diagnose import diagnose
 from symphony_doctor.model.action import RepairFailed, RepairRefused
 from symphony_doctor.model.finding import Remedy
-from symphony_doctor.model.plan import Plan, PlannedStep, Verdict
+from symphony_doctor.model.plan import PlannedStep, RepairPlan, StepVerdict
 from symphony_doctor.model.restore_points import UNFINISHED_COPY
 from symphony_doctor.model.steps import CopyFiles, MoveAside
 from symphony_doctor.operations.shell import NodeFailed, NodeShell
@@ -146,7 +146,7 @@ class Repair(StepIO):
         )
         self.session.journal.prepare()
         record = self.session.journal.step(step_id, procedure.name, "")
-        super().__init__(None, Change(self.session), RepairAccess({}, {}, shells=self.shells), record)
+        super().__init__(None, ConfirmedChange(self.session), RepairAccess({}, {}, shells=self.shells), record)
         (self.step,) = procedure.plan(parameters_of(remedy), healthy())
 
     async def _control(self, name: str, action: str) -> None:
@@ -274,10 +274,12 @@ def test_a_plan_declines_a_copy_without_room(tree: Tree, relocate: Relocate) -> 
     planned = PlannedStep("s-1", "DL002-1", "DL002", "", repair.step)
     key = KeyPlan("node3", is_extra=False, lines=())
 
-    result = asyncio.run(with_differences(WholePlan(Plan("s", (planned,), ()), key=key), tree.cluster(), repair.shells))
+    result = asyncio.run(
+        with_differences(WholePlan(RepairPlan("s", (planned,), ()), key=key), tree.cluster(), repair.shells)
+    )
 
     assert not result.has_work
-    assert "first make room" in result.plan.declined[0].reason
+    assert "first make room" in result.plan.refused_steps[0].reason
 
 
 def test_any_user_can_enter_a_store_dir_that_is_created_for_the_marker(tree: Tree) -> None:
@@ -354,8 +356,8 @@ def test_fixed_names_the_steps_that_ran_and_needs_all_of_them(tree: Tree) -> Non
     assert text.startswith("stopped node2, node3 and node1; moved jetstream aside on node2 and node3; copied")
     assert repair.step.title not in text
 
-    failed = verification.AppliedStep(planned, "node2 did not start", has_failed=True)
+    failed = verification.UnverifiedStep(planned, "node2 did not start", has_failed=True)
     verifying = verification.verify_batch(
         repair.session, [failed], procedure, report_before=NO_FINDINGS, cluster_before=healthy(), seconds=0
     )
-    assert [outcome.verdict for outcome in asyncio.run(verifying)] == [Verdict.FAILED]
+    assert [outcome.verdict for outcome in asyncio.run(verifying)] == [StepVerdict.FAILED]

@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from symphony_doctor.api import Cluster, Seen, Severity, StreamState, Subject, UpstreamState
-from symphony_doctor.model.report import Status
+from symphony_doctor.model.report import CheckStatus
 from symphony_doctor.testing import NOW, SYMPHONY, USER, changed, healthy, judge
 
 from .judging import causes, only, silent, without_account
@@ -27,7 +27,7 @@ def mirroring(cluster: Cluster, lag: int = 0, active: float = 0.1, error: str | 
 
 def test_js008_absent() -> None:
     """The mirror hears its origin and is up to date."""
-    assert judge("JS008", mirroring(healthy())).result.status is Status.PASSED
+    assert judge("JS008", mirroring(healthy())).result.status is CheckStatus.PASSED
 
 
 @pytest.mark.parametrize(
@@ -128,7 +128,7 @@ def with_inodes(files: int, free: int) -> Cluster:
 
 def test_js009_absent() -> None:
     """There is room in JetStream's limits, in the streams' and on the disks."""
-    assert judge("JS009", limited(healthy(), 100)).result.status is Status.PASSED
+    assert judge("JS009", limited(healthy(), 100)).result.status is CheckStatus.PASSED
 
 
 @pytest.mark.parametrize(
@@ -258,7 +258,7 @@ def test_js009_near_miss_a_large_disk() -> None:
 def test_js009_near_miss_inodes() -> None:
     """The file system has no inode limit, or enough free inodes."""
     for cluster in (with_inodes(0, 0), with_inodes(10_000_000, 500_000), with_inodes(1000, 200)):
-        assert judge("JS009", cluster).result.status is Status.PASSED
+        assert judge("JS009", cluster).result.status is CheckStatus.PASSED
 
 
 def test_js009_names_free_inodes() -> None:

@@ -22,7 +22,7 @@ from symphony_doctor.api import (
 )
 from symphony_doctor.engine.diagnose import diagnose
 from symphony_doctor.engine.providers import BUILT_IN_ORIGIN
-from symphony_doctor.model.report import Status
+from symphony_doctor.model.report import CheckStatus
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.request import Request, Verification
 from symphony_doctor.testing import changed, healthy, installed_checks, judge
@@ -81,14 +81,14 @@ def test_a_copy_that_was_not_read_does_not_decide_between_two_others() -> None:
 
 
 def test_a_diagnosis_reports_other_content_while_the_numbers_agree() -> None:
-    assert judge("JS026", with_copies({FOLLOWER: CONTESTED}, is_requested=False)).result.status is Status.FAILED
+    assert judge("JS026", with_copies({FOLLOWER: CONTESTED}, is_requested=False)).result.status is CheckStatus.FAILED
 
 
 def test_a_copy_that_could_not_be_read_is_no_health() -> None:
     result = judge(
         "JS025", with_copies({THIRD: replace(INTACT, unverified=Missing.of(Reason.PERMISSION_DENIED))})
     ).result
-    assert (result.status, result.unproven) == (Status.SKIPPED, True)
+    assert (result.status, result.unproven) == (CheckStatus.SKIPPED, True)
 
 
 def test_the_offered_command_verifies_only_the_faulty_stream_again() -> None:

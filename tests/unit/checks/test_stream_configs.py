@@ -15,7 +15,7 @@ from symphony_doctor.api import (
     Subject,
 )
 from symphony_doctor.model.policy import replicas_wanted
-from symphony_doctor.model.report import Status
+from symphony_doctor.model.report import CheckStatus
 from symphony_doctor.testing import SYMPHONY, USER, changed, healthy, judge, rebuilt, replace, without
 
 from .judging import causes, only, silent, without_account
@@ -64,7 +64,7 @@ def offline(cluster: Cluster) -> Cluster:
 
 def test_js010_absent() -> None:
     """The files of all nodes and the leader have the same configuration."""
-    assert judge("JS010", everywhere(healthy(), max_age="5", num_replicas="3")).result.status is Status.PASSED
+    assert judge("JS010", everywhere(healthy(), max_age="5", num_replicas="3")).result.status is CheckStatus.PASSED
 
 
 def test_js010_one_file_differs_from_the_leader() -> None:
@@ -153,7 +153,7 @@ def test_js010_near_miss_encrypted() -> None:
         replace(each, config=None, flaw="an encrypted one", encrypted=True) for each in node.stream_directories.get()
     )
     outcome = judge("JS010", changed(cluster, "node2", stream_directories=Seen(locked, "/node2")))
-    assert (outcome.result.status, outcome.result.unproven) == (Status.SKIPPED, False)
+    assert (outcome.result.status, outcome.result.unproven) == (CheckStatus.SKIPPED, False)
 
 
 def with_replicas(cluster: Cluster, count: int, storage: str = "file") -> Cluster:
@@ -167,7 +167,7 @@ def with_replicas(cluster: Cluster, count: int, storage: str = "file") -> Cluste
 @pytest.mark.parametrize("nodes", [1, 3, 5])
 def test_js011_absent(nodes: int) -> None:
     """Every stream has as many replicas as the cluster's size asks for."""
-    assert judge("JS011", healthy(nodes)).result.status is Status.PASSED
+    assert judge("JS011", healthy(nodes)).result.status is CheckStatus.PASSED
 
 
 @pytest.mark.parametrize(("nodes", "count"), [(1, 2), (3, 5), (4, 4)])
@@ -234,7 +234,7 @@ def test_js010_broken_files_are_told_node_by_node() -> None:
 def test_js010_near_miss_a_meta_inf_that_is_being_written() -> None:
     """What changed while it was read proves nothing."""
     outcome = judge("JS010", with_meta())
-    assert (outcome.findings, outcome.result.status) == ((), Status.SKIPPED)
+    assert (outcome.findings, outcome.result.status) == ((), CheckStatus.SKIPPED)
 
 
 def test_js010_near_miss_default_of_sources() -> None:

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Command, Operation
-from symphony_doctor.model.evidence import Missing, Seen, State
+from symphony_doctor.model.evidence import EvidenceState, Missing, Seen
 from symphony_doctor.model.finding import Subject
 from symphony_doctor.model.jetstream import StreamState
 from symphony_doctor.model.server import Running
@@ -34,7 +34,7 @@ def test_js001_fault_of_which_the_leader_did_not_answer() -> None:
     cluster = with_streams(
         cluster, lambda _, state: replace(state, replicas=()) if state.config.name == "KV_few" else state
     )
-    silent_leader = Missing(State.TIMED_OUT, "JSZ was not answered in time")
+    silent_leader = Missing(EvidenceState.TIMED_OUT, "JSZ was not answered in time")
     cluster = changed(cluster, "node1", jetstream=silent_leader, streams=silent_leader)
     finding = next(each for each in found("JS001", cluster) if each.subject.name == "KV_few")
     assert (finding.subject, finding.nodes) == (Subject("stream", "KV_few", USER), ("node1", "node2"))
@@ -142,7 +142,7 @@ def test_js003_fault_of_a_server_that_is_no_node() -> None:
 
 def test_js002_near_miss_a_member_whose_storage_was_not_read() -> None:
     """What is on a node that could not be looked at is not known: nothing is called missing there."""
-    unread = Missing(State.DENIED, "permission denied")
+    unread = Missing(EvidenceState.DENIED, "permission denied")
     assert skipped("JS002", changed(healthy(), "node2", stream_directories=unread)).startswith("node2: ")
 
 
@@ -154,14 +154,14 @@ def test_js002_files_alone_count_a_stream_of_three_on_five_nodes_only_if_all_wer
     cluster = from_files(whole)
     (finding,) = judge("JS002", cluster).findings
     assert finding.nodes == ("node2", "node4", "node5")
-    unread = changed(cluster, "node5", stream_directories=Missing(State.DENIED, "permission denied"))
+    unread = changed(cluster, "node5", stream_directories=Missing(EvidenceState.DENIED, "permission denied"))
     assert "permission denied" in skipped("JS002", unread)
 
 
 def test_js002_fault_in_the_files_though_a_third_node_was_not_read() -> None:
     """A stream of three on three nodes must be on each: one that was read and lacks it is known to lack it."""
     cluster = from_files(without_directory(healthy(), "node2", "KV_symphony_roles"))
-    unread = changed(cluster, "node3", stream_directories=Missing(State.DENIED, "permission denied"))
+    unread = changed(cluster, "node3", stream_directories=Missing(EvidenceState.DENIED, "permission denied"))
     (finding,) = judge("JS002", unread).findings
     assert (finding.nodes, {entry.source for entry in finding.evidence}) == (("node2",), {"node1", "node2"})
     assert {entry.where for entry in finding.evidence} != {""}

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.model.claims import ClaimKind
 from symphony_doctor.model.cluster import Cluster
-from symphony_doctor.model.evidence import Missing, Seen, State
+from symphony_doctor.model.evidence import EvidenceState, Missing, Seen
 from symphony_doctor.model.finding import EvidenceEntry, Severity, Subject
 from symphony_doctor.model.jetstream import Replica, StreamDirectory, StreamState
 from symphony_doctor.model.policy import SYSTEM_BUCKETS
@@ -134,7 +134,7 @@ def test_js002_fault_by_the_leader_and_by_the_files() -> None:
 
 def test_js002_fault_whole_storage_gone() -> None:
     """A node whose storage is not there at all lacks every stream of which it is a member."""
-    gone = Missing(State.ABSENT, "storage/jetstream does not exist", "storage/jetstream")
+    gone = Missing(EvidenceState.ABSENT, "storage/jetstream does not exist", "storage/jetstream")
     cluster = changed(healthy(), "node2", stream_directories=gone)
     assert {finding.nodes for finding in found("JS002", cluster)} == {("node2",)}
 
@@ -180,7 +180,7 @@ def test_js003_near_miss_followers_alone_were_asked() -> None:
     """Without the leader's answer nothing is said of replicas: the check is skipped and says why."""
     cluster = healthy()
     leader, _ = jobs(cluster)
-    cluster = changed(cluster, leader, jetstream=Missing(State.TIMED_OUT, "JSZ was not answered in time"))
+    cluster = changed(cluster, leader, jetstream=Missing(EvidenceState.TIMED_OUT, "JSZ was not answered in time"))
     assert "JSZ was not answered" in skipped("JS003", cluster)
 
 
@@ -313,7 +313,7 @@ def test_js005_near_miss_one_directory_of_three() -> None:
     held = tuple(each for each in there.streams.value if each.config.name != SYSTEM_BUCKETS[0])
     cluster = changed(cluster, "node1", streams=Seen(held, "storage"))
     for name in ("node2", "node3"):
-        cluster = changed(cluster, name, streams=Missing(State.NOT_ASKED, "no --node directory"))
+        cluster = changed(cluster, name, streams=Missing(EvidenceState.NOT_ASKED, "no --node directory"))
     assert "no --node directory" in skipped("JS005", cluster)
 
 
@@ -346,7 +346,7 @@ def test_js005_fault_none_at_all_and_no_preload_that_names_the_account() -> None
     """Where nothing tells which account is Symphony's, the finding is the same one in every run."""
     cluster = with_streams(healthy(), lambda _, state: None if state.account == SYMPHONY else state)
     for name in ("node1", "node2", "node3"):
-        cluster = changed(cluster, name, preload=Missing(State.ABSENT, "not set"))
+        cluster = changed(cluster, name, preload=Missing(EvidenceState.ABSENT, "not set"))
     finding = only("JS005", cluster)
     assert finding.subject == Subject("account", "symphony")
     assert "in the Symphony account:" in finding.detail

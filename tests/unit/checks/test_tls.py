@@ -8,6 +8,7 @@ from msgspec.structs import replace
 from symphony_doctor.api import (
     Certificate,
     Cluster,
+    EvidenceState,
     Missing,
     Port,
     PortCertificate,
@@ -16,10 +17,9 @@ from symphony_doctor.api import (
     Seen,
     Severity,
     Signer,
-    State,
     Subject,
 )
-from symphony_doctor.model.report import Status
+from symphony_doctor.model.report import CheckStatus
 from symphony_doctor.testing import NOW, changed, healthy, judge
 
 from .judging import only
@@ -72,7 +72,7 @@ def renamed(cluster: Cluster, host: str) -> Cluster:
 
 def found(cluster: Cluster) -> list[tuple[str, tuple[str, ...]]]:
     outcome = judge("RT007", cluster)
-    assert outcome.result.status in {Status.PASSED, Status.FAILED}, outcome.result.reason
+    assert outcome.result.status in {CheckStatus.PASSED, CheckStatus.FAILED}, outcome.result.reason
     return [(finding.subject.name, finding.nodes) for finding in outcome.findings]
 
 
@@ -172,7 +172,7 @@ def test_rt007_near_miss_a_route_to_no_node() -> None:
     foreign = Seen(certificate("www.example.com", digest="foreign"), "old:443")
     stale = replace(routes[0], address="old:443", targets=(), certificate=foreign)
     assert found(changed(cluster, "node1", configured_routes=Seen((*routes, stale), "nats.config"))) == []
-    unseen = replace(stale, certificate=Missing(State.TIMED_OUT, "does not answer"))
+    unseen = replace(stale, certificate=Missing(EvidenceState.TIMED_OUT, "does not answer"))
     assert found(changed(cluster, "node1", configured_routes=Seen((*routes, unseen), "nats.config"))) == []
 
 
@@ -283,9 +283,13 @@ def test_rt007_near_miss_another_clusters_plain_port() -> None:
     node = cluster.nodes[0]
     assert isinstance(node.configured_routes, Seen)
     routes = tuple(
-        replace(route, certificate=Missing(State.NOT_ASKED, "no network")) for route in node.configured_routes.value
+        replace(route, certificate=Missing(EvidenceState.NOT_ASKED, "no network"))
+        for route in node.configured_routes.value
     )
-    assert judge("RT007", changed(cluster, "node1", configured_routes=Seen(routes, ""))).result.status is Status.PASSED
+    assert (
+        judge("RT007", changed(cluster, "node1", configured_routes=Seen(routes, ""))).result.status
+        is CheckStatus.PASSED
+    )
 
 
 def test_rt007_skipped_where_a_certificate_could_not_be_seen() -> None:
@@ -293,10 +297,10 @@ def test_rt007_skipped_where_a_certificate_could_not_be_seen() -> None:
     cluster = with_tls()
     node = cluster.nodes[0]
     assert isinstance(node.configured_routes, Seen)
-    lost = Missing(State.TIMED_OUT, "does not answer")
+    lost = Missing(EvidenceState.TIMED_OUT, "does not answer")
     routes = tuple(replace(route, certificate=lost) for route in node.configured_routes.value)
     outcome = judge("RT007", changed(cluster, "node1", configured_routes=Seen(routes, "")))
-    assert (outcome.result.status, outcome.result.unproven) == (Status.SKIPPED, True)
+    assert (outcome.result.status, outcome.result.unproven) == (CheckStatus.SKIPPED, True)
 
 
 def test_rt007_severity() -> None:

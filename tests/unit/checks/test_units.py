@@ -7,7 +7,7 @@ from symphony_doctor.model.command import Operation
 from symphony_doctor.model.instance import Instance, Invocation, UnitStart
 from symphony_doctor.safety.gate import Gate
 from symphony_doctor.testing import changed, healthy
-from tests.support.sessions import obstacle
+from tests.support.sessions import refusal
 
 from .judging import only, silent
 
@@ -56,7 +56,7 @@ def test_a_running_server_must_not_restart_into_the_store_of_its_neighbor():
     title = only("CF016", cluster).title
     assert "node2 works in /srv/1," in title
     assert title.endswith("data of node1")
-    assert "with the data of node1" in obstacle(Gate(cluster), "node2", Operation.RESTART)
+    assert "with the data of node1" in refusal(Gate(cluster), "node2", Operation.RESTART)
     assert silent("CF016", edited_to("/srv/2", directories))
     assert silent("CF016", edited_to("/srv/1", directories, store_dir="/data/{}"))
 

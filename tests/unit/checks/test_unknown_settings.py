@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from symphony_doctor.api import Cluster, Missing, NatsConfig, Seen
-from symphony_doctor.model.report import Status
+from symphony_doctor.model.report import CheckStatus
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.node.directory import NodeDirectory, NodeReader
 from symphony_doctor.sources.node.stream_configs import StreamConfigReader
@@ -77,7 +77,7 @@ def test_a_name_from_the_environment_costs_the_checks_about_names_alone(tmp_path
 
 
 def undecided(cluster: Cluster) -> set[str]:
-    return {code for code, each in judge_all(cluster).items() if each.result.status is Status.SKIPPED}
+    return {code for code, each in judge_all(cluster).items() if each.result.status is CheckStatus.SKIPPED}
 
 
 def test_the_environment_of_the_doctor_is_that_of_no_node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from symphony_doctor.api import Missing, Operation, Prediction, Reason, Seen, StreamDirectory
-from symphony_doctor.safety.prediction import Loss
+from symphony_doctor.safety.prediction import PredictedLoss
 from symphony_doctor.testing import changed, healthy, judge_all
 
 
@@ -19,4 +19,4 @@ def test_no_check_and_no_forecast_takes_unlisted_streams_for_a_loss(names: tuple
         cluster = changed(cluster, name, stream_directories=Seen(unlisted, node.stream_directories.where, late))
     assert [code for code, outcome in judge_all(cluster).items() if outcome.findings] == []
     risks = Prediction(cluster).forecast(Operation.RESTART, names[:1]).risks
-    assert [each for each in risks if isinstance(each, Loss)] == []
+    assert [each for each in risks if isinstance(each, PredictedLoss)] == []

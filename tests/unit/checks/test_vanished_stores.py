@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.api import Cluster, Missing, Reason, Running, Seen, State
+from symphony_doctor.api import Cluster, EvidenceState, Missing, Reason, Running, Seen
 from symphony_doctor.model.command import Operation
 from symphony_doctor.model.finding import Risk
 from symphony_doctor.model.instance import Instance
@@ -68,7 +68,7 @@ def test_no_node_starts_before_each_empty_one_has_a_copy():
 
 
 def stopped(cluster: Cluster, name: str) -> Cluster:
-    gone = Missing(State.UNREACHABLE, "its server is down")
+    gone = Missing(EvidenceState.UNREACHABLE, "its server is down")
     is_down = Seen(Running(up=False, how="connection refused"), "INFO")
     return changed(cluster, name, running=is_down, jetstream=gone, server=gone)
 

@@ -9,7 +9,7 @@ import pytest
 from symphony_doctor.lab.identity import create_identity
 from symphony_doctor.lab.layout import write_node
 from symphony_doctor.model.cluster import Kind
-from symphony_doctor.model.evidence import Missing, Reason, Seen, State
+from symphony_doctor.model.evidence import EvidenceState, Missing, Reason, Seen
 from symphony_doctor.model.finding import Subject
 from symphony_doctor.testing import changed, healthy, judge, replace, without
 
@@ -34,7 +34,7 @@ def test_id004_near_miss_one_identity_is_shared(shared: str) -> None:
 
 def test_id004_near_miss_a_node_that_cannot_be_read() -> None:
     """A node whose identity is not known has no other one: the check is skipped and says for which node."""
-    lost = Missing(State.DENIED, "permission denied")
+    lost = Missing(EvidenceState.DENIED, "permission denied")
     cluster = changed(healthy(), "node3", operator=lost, system_account=lost)
     assert skipped("ID004", cluster) == "node3: permission denied"
 
@@ -51,7 +51,7 @@ def test_id004_fault_copies_from_the_majority() -> None:
 def test_id004_fault_beside_a_node_that_is_known_in_part() -> None:
     """A node that tells its operator and not its system account takes no part in the comparison."""
     cluster = changed(
-        wizard(healthy(), "node1", "X"), "node3", system_account=Missing(State.DENIED, "permission denied")
+        wizard(healthy(), "node1", "X"), "node3", system_account=Missing(EvidenceState.DENIED, "permission denied")
     )
     finding = only("ID004", cluster)
     assert [entry.source for entry in finding.evidence] == ["node1", "node2"]

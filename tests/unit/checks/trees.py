@@ -7,8 +7,8 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 from unittest.mock import patch
 
-from symphony_doctor.assemble import Scope, assemble
-from symphony_doctor.lab.identity import Identity, create_identity, create_user_account
+from symphony_doctor.assemble import RunScope, assemble
+from symphony_doctor.lab.identity import LabIdentity, create_identity, create_user_account
 from symphony_doctor.lab.layout import NodeAddress, write_node
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.sources.collect import collect
@@ -27,7 +27,7 @@ class Tree:
 
     def __init__(self, root: Path, nodes: int = 3, *, one_host: bool = False) -> None:
         self.root = root
-        self.identity: Identity = create_identity()
+        self.identity: LabIdentity = create_identity()
         self.user = create_user_account(self.identity, "alice")
         self.addresses = tuple(
             NodeAddress(f"node{number}", 4222 + shift, 9222 + shift, 6222 + shift, 8080 + shift)
@@ -110,4 +110,4 @@ def seen_offline(*directories: Path) -> Cluster:
 
 def assembled(observations: Iterable[Observation]) -> Cluster:
     """Return the snapshot of what was read of directories."""
-    return assemble(observations, NOW, Scope(network=False, credentials=False))
+    return assemble(observations, NOW, RunScope(network=False, credentials=False))

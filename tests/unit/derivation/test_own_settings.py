@@ -9,7 +9,7 @@ import pytest
 
 from symphony_doctor.derivation.difference import difference
 from symphony_doctor.derivation.nats_model import PeerFile, settings_of
-from symphony_doctor.derivation.node_files import NodeFiles, plan_nodes, read_config
+from symphony_doctor.derivation.node_files import NodeConfiguration, plan_nodes, read_config
 from symphony_doctor.derivation.own_settings import kind_of
 from symphony_doctor.derivation.rebuilding import derived_text
 from symphony_doctor.errors import InputError
@@ -36,7 +36,7 @@ def files_of(number, text, machine=None):
     shell = NodeShell(f"node{number}", NodeDirectory(Path(f"/opt/n{number}"), name=f"node{number}"), {}, "")
     config = read_config(text, NATS) if text else None
     address = "" if machine else f"10.0.0.{number}"
-    return NodeFiles(shell, text, b"{}", config, None, machine or f"machine{number}", address, address)
+    return NodeConfiguration(shell, text, b"{}", config, None, machine or f"machine{number}", address, address)
 
 
 def joined(primary, own=None, *, member=None, machine=None):

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.derivation.rebuilding import derive_files
 from symphony_doctor.engine.diagnose import diagnose
-from symphony_doctor.formats.nats.nkey import Kind, create_seed
+from symphony_doctor.formats.nats.nkey import NkeyKind, create_seed
 from symphony_doctor.lab.identity import create_identity, sign_all
 from symphony_doctor.lab.layout import nats_config
 from symphony_doctor.model.action import RepairRefused
@@ -23,7 +23,7 @@ from symphony_doctor.model.steps import DeriveConfiguration
 from symphony_doctor.operations.shell import NodeShell
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.steps.rebuild import rebuild
-from symphony_doctor.steps.render import Renderer
+from symphony_doctor.steps.render import RemedyRenderer
 from symphony_doctor.testing import installed_checks
 from tests.measure.following.entries import FORMATS, draw_change
 from tests.unit.checks.trees import Tree
@@ -123,7 +123,7 @@ def test_the_printed_steps_copy_both_files_only_to_a_node_without_an_identity(tm
     (tree.directory("node2") / NATS).unlink()
     if shows_wizard:
         tree.write("node2", SYMPHONY, '{"network": {"uiport": 8080}}')
-    commands = Renderer(tree.cluster()).commands([step_for(tree)])
+    commands = RemedyRenderer(tree.cluster()).commands([step_for(tree)])
     assert any(command.configuration_of for command in commands) is shows_wizard
     assert ("own network.uiport, server_name" if shows_wizard else "not its name") in commands[-1].comment
 
@@ -211,7 +211,7 @@ def test_a_node_of_another_identity_is_not_rebuilt(tmp_path):
 
 def with_another_system_account(tree):
     """Return a nats.config for node2 whose operator has the same key, but names another system account."""
-    system = replace(tree.identity.system, seed=create_seed(Kind.ACCOUNT))
+    system = replace(tree.identity.system, seed=create_seed(NkeyKind.ACCOUNT))
     return nats_config(tree.addresses[1], tree.addresses, sign_all(replace(tree.identity, system=system)))
 
 

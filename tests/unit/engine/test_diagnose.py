@@ -3,15 +3,15 @@ from __future__ import annotations
 from symphony_doctor import __version__
 from symphony_doctor.engine.diagnose import diagnose
 from symphony_doctor.model.cluster import Kind
-from symphony_doctor.model.evidence import Missing, State
-from symphony_doctor.model.report import NodeCoverage, Status
+from symphony_doctor.model.evidence import EvidenceState, Missing
+from symphony_doctor.model.report import CheckStatus, NodeCoverage
 from symphony_doctor.testing import NOW, healthy, without
 
 from .builder import check, finding, saying
 
 NETWORK = (Kind.SERVER, Kind.ROUTES, Kind.JETSTREAM, Kind.META_GROUP, Kind.HEALTH, Kind.RESOLVER_ACCOUNTS)
 FILES = (Kind.SYMPHONY_CONFIG, Kind.NATS_CONFIG, Kind.ACCOUNT_FILES, Kind.STREAM_DIRECTORIES, Kind.STORE)
-SILENT = Missing(State.TIMED_OUT, "no answer within 5 s")
+SILENT = Missing(EvidenceState.TIMED_OUT, "no answer within 5 s")
 
 
 def test_a_report_has_every_check_in_order_and_every_problem() -> None:
@@ -20,8 +20,8 @@ def test_a_report_has_every_check_in_order_and_every_problem() -> None:
     report = diagnose(checks, healthy(), problems=["rules of x: broken"])
 
     assert [(result.code, result.status) for result in report.results] == [
-        ("XY002", Status.FAILED),
-        ("XY001", Status.PASSED),
+        ("XY002", CheckStatus.FAILED),
+        ("XY001", CheckStatus.PASSED),
     ]
     assert [item.code for item in report.findings] == ["XY002"]
     assert report.problems == ("rules of x: broken",)
@@ -53,7 +53,7 @@ def test_what_was_asked_for_and_not_had_is_said_once_for_each_reason() -> None:
     for kind in NETWORK:
         cluster = without(cluster, kind, ["node2"], SILENT)
     for kind in FILES:
-        cluster = without(cluster, kind, ["node2"], Missing(State.DENIED, "permission denied"))
+        cluster = without(cluster, kind, ["node2"], Missing(EvidenceState.DENIED, "permission denied"))
 
     covered, node, _ = diagnose([], cluster).nodes
 
@@ -66,8 +66,8 @@ def test_what_was_asked_for_and_not_had_is_said_once_for_each_reason() -> None:
 def test_what_nobody_asked_for_and_what_is_not_there_is_not_missing() -> None:
     cluster = healthy(1)
     for kind in Kind:
-        cluster = without(cluster, kind, missing=Missing(State.NOT_ASKED, "no credentials"))
+        cluster = without(cluster, kind, missing=Missing(EvidenceState.NOT_ASKED, "no credentials"))
     assert diagnose([], cluster).nodes == (NodeCoverage("node1", (), ()),)
 
-    cluster = without(healthy(1), Kind.ACCOUNT_FILES, missing=Missing(State.ABSENT, "no such directory"))
+    cluster = without(healthy(1), Kind.ACCOUNT_FILES, missing=Missing(EvidenceState.ABSENT, "no such directory"))
     assert diagnose([], cluster).nodes[0].missing == ()

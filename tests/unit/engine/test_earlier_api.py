@@ -13,7 +13,7 @@ from symphony_doctor import api
 from symphony_doctor.engine.diagnose import diagnose
 from symphony_doctor.engine.load import load_actions
 from symphony_doctor.engine.providers import directory_provider
-from symphony_doctor.engine.run import Outcome
+from symphony_doctor.engine.run import CheckOutcome
 from symphony_doctor.model.command import paste_lines
 from symphony_doctor.repairs.actions.procedure import is_procedure
 from symphony_doctor.testing import checks_in, healthy, judge, read_directories, replace
@@ -36,7 +36,7 @@ def site(cluster):
 '''
 
 
-def outcome(folder: Path, version: str, body: str, cluster: api.Cluster) -> Outcome:
+def outcome(folder: Path, version: str, body: str, cluster: api.Cluster) -> CheckOutcome:
     (folder / "own").mkdir()
     (folder / "own" / "site.py").write_text(CHECK.format(version=version, body=body))
     return judge("SITE001", cluster, checks_in(folder / "own"))
@@ -97,8 +97,10 @@ def test_strings_of_later_versions_are_quoted(tmp_path: Path) -> None:
 
 def test_missing_takes_the_sentence_by_either_name() -> None:
     missing: Any = api.Missing
-    assert missing(api.State.DENIED, why="no list", where="f") == api.Missing(api.State.DENIED, "no list", "f")
-    assert missing(state=api.State.DENIED, detail="no list").why == "no list"
+    assert missing(api.EvidenceState.DENIED, why="no list", where="f") == api.Missing(
+        api.EvidenceState.DENIED, "no list", "f"
+    )
+    assert missing(state=api.EvidenceState.DENIED, detail="no list").why == "no list"
     assert replace(api.NOT_ASKED, why="no list").why == "no list"
     assert {"why", "detail"} <= inspect.signature(api.Missing).parameters.keys()
 

@@ -7,7 +7,7 @@ import pytest
 from msgspec.structs import replace
 
 from symphony_doctor.engine.explain import explain, finding_id
-from symphony_doctor.engine.run import Outcome, run
+from symphony_doctor.engine.run import CheckOutcome, run
 from symphony_doctor.model.check import Because, Same
 from symphony_doctor.model.finding import EvidenceEntry, Finding, Severity, Subject
 from symphony_doctor.model.report import ReportedFinding
@@ -25,7 +25,7 @@ STREAM = Subject("stream", "KV_a", "AXY")
 OTHER_STREAM = Subject("stream", "KV_b", "AXY")
 
 
-def outcomes(*checks: tuple[str, tuple[Because, ...], tuple[Finding, ...]]) -> tuple[Outcome, ...]:
+def outcomes(*checks: tuple[str, tuple[Because, ...], tuple[Finding, ...]]) -> tuple[CheckOutcome, ...]:
     return run(
         [check(code, saying(*findings), explained_by=because) for code, because, findings in checks],
         CLUSTER,

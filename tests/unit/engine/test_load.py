@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from symphony_doctor import api
-from symphony_doctor.engine.load import Loaded, LoadFailure, load
+from symphony_doctor.engine.load import LoadedChecks, LoadFailure, load
 from symphony_doctor.engine.providers import BUILT_IN_ORIGIN, GROUP, Provider, directory_provider, installed_providers
 
 CHECK_SOURCE = '''
@@ -42,15 +42,15 @@ def directory(path: Path, **modules: str) -> Path:
     return path
 
 
-def loaded(path: Path, **modules: str) -> Loaded:
+def loaded(path: Path, **modules: str) -> LoadedChecks:
     return load([directory_provider(directory(path, **modules))])
 
 
-def codes(result: Loaded) -> list[str]:
+def codes(result: LoadedChecks) -> list[str]:
     return [check.code for check in result.checks]
 
 
-def errors(result: Loaded) -> list[str]:
+def errors(result: LoadedChecks) -> list[str]:
     return [broken.error for broken in result.broken]
 
 
@@ -101,7 +101,7 @@ def test_a_module_that_imports_anothers_check_does_not_take_it(tmp_path: Path) -
 
 @pytest.mark.parametrize("modules", [{}, {"_private": check_source("XY001")}, {"notes": "TEXT = 'no rule'"}])
 def test_a_directory_without_a_check_is_said_to_be_so(tmp_path: Path, modules: dict[str, str]) -> None:
-    assert loaded(tmp_path, **modules) == Loaded((), (LoadFailure(str(tmp_path), "it contains no checks"),))
+    assert loaded(tmp_path, **modules) == LoadedChecks((), (LoadFailure(str(tmp_path), "it contains no checks"),))
 
 
 NEWER = f"needs version {{}} of the check API, but this doctor has version {api.VERSION}. Use a newer symphony-doctor"

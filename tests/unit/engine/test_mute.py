@@ -15,9 +15,9 @@ from symphony_doctor.engine.mute import mute
 from symphony_doctor.model.check import Check, Parameter
 from symphony_doctor.model.finding import Finding, Severity, Subject
 from symphony_doctor.model.judging import Judging, Mute, Threshold
-from symphony_doctor.model.report import CheckResult, MuteState, NodeCoverage, Report, ReportedFinding, Status
+from symphony_doctor.model.report import CheckResult, CheckStatus, MuteState, NodeCoverage, Report, ReportedFinding
 from symphony_doctor.reports import FORMATS
-from symphony_doctor.reports.baseline import narrowed
+from symphony_doctor.reports.baseline import narrow_to_baseline_changes
 from symphony_doctor.reports.comparison import compare
 from symphony_doctor.reports.json_v1 import convert, schema
 from symphony_doctor.testing import healthy
@@ -38,9 +38,9 @@ def found(
     return ReportedFinding(f"{code}-{name}", code, "rule", severity, finding, cause, "docs")
 
 
-def report(*findings: ReportedFinding, status: Status = Status.PASSED) -> Report:
+def report(*findings: ReportedFinding, status: CheckStatus = CheckStatus.PASSED) -> Report:
     codes = {each.code for each in findings}
-    results = tuple(CheckResult(code, "rule", Status.FAILED, "", 1.0, "here") for code in sorted(codes))
+    results = tuple(CheckResult(code, "rule", CheckStatus.FAILED, "", 1.0, "here") for code in sorted(codes))
     others = {"XY001", "XY002"} - codes
     results += tuple(CheckResult(code, "rule", status, "", 1.0, "here") for code in sorted(others))
     return Report("0.1.0", AT, "c", NODES, results, findings, ())
@@ -128,7 +128,7 @@ def test_it_is_over_when_the_finding_gets_worse(
         (report(found("XY001", "S1")), "2026-01-01", MuteState.EXPIRED, "Mute ended: XY001 on S1 was muted until 2026"),
         (report(), "2026-01-01", MuteState.EXPIRED, "Mute ended: XY001 on S1 was muted until 2026-01-01"),
         (report(), "2026-01-02", MuteState.UNUSED, "Mute unused: XY001 on S1: no such finding (f:1:1: mut"),
-        (report(status=Status.SKIPPED), "2026-01-02", MuteState.UNDECIDED, ""),
+        (report(status=CheckStatus.SKIPPED), "2026-01-02", MuteState.UNDECIDED, ""),
     ],
 )  # fmt: skip
 def test_expired_and_unused_ones_are_told(seen: Report, until: str, state: MuteState, said: str) -> None:
@@ -184,7 +184,7 @@ def test_what_is_muted_is_not_gone_and_not_new_when_it_is_no_longer() -> None:
     quiet = mute(seen, CHECKS, [muting()])
     assert compare(convert(seen), convert(quiet)).gone == ()
     assert compare(convert(quiet), convert(seen)).new == ()
-    since = narrowed(quiet, convert(seen)).since
+    since = narrow_to_baseline_changes(quiet, convert(seen)).since
     assert since is not None
     assert since.gone == ()
 

@@ -9,7 +9,7 @@ from symphony_doctor.engine.moments import moments_of
 from symphony_doctor.engine.overview import overview_of
 from symphony_doctor.engine.placements import placements_of
 from symphony_doctor.model.cluster import Cluster, Kind, Node
-from symphony_doctor.model.evidence import Missing, Seen, State
+from symphony_doctor.model.evidence import EvidenceState, Missing, Seen
 from symphony_doctor.model.jetstream import Replica, StreamState
 from symphony_doctor.model.log import LogEvent, LogKind
 from symphony_doctor.model.overview import CopyState, MomentKind, NodeState, Overview, RouteState
@@ -19,8 +19,8 @@ from symphony_doctor.reports.html.timeline import MOMENT_WORDS
 from symphony_doctor.testing import NOW, changed, healthy, log, without
 
 DOWN = Seen(Running(up=False, how="refuses connections"), "node3:4222")
-DOWN_ROUTES = Missing(State.UNREACHABLE, "refuses connections", "ROUTEZ")
-REFUSED = Missing(State.UNREACHABLE, "refuses connections", "node2:6222")
+DOWN_ROUTES = Missing(EvidenceState.UNREACHABLE, "refuses connections", "ROUTEZ")
+REFUSED = Missing(EvidenceState.UNREACHABLE, "refuses connections", "node2:6222")
 
 
 def route(overview: Overview, one: str, other: str) -> tuple[RouteState, str]:
@@ -155,7 +155,9 @@ def test_from_files_alone_a_route_is_judged_by_what_answers_at_its_address() -> 
 
 def test_a_node_that_is_down_was_last_heard_by_a_leader_or_in_its_log() -> None:
     silent = Replica("node3", current=False, offline=True, active=400.0, lag=0)
-    cluster = changed(with_replica(healthy(3), silent), "node3", running=DOWN, log=Missing(State.ABSENT, "none"))
+    cluster = changed(
+        with_replica(healthy(3), silent), "node3", running=DOWN, log=Missing(EvidenceState.ABSENT, "none")
+    )
     # the other leaders heard it 0.2 s ago
     assert overview_of(cluster).nodes[2].heard_at == pytest.approx(NOW - 0.1)
 
@@ -218,8 +220,8 @@ def test_a_node_that_only_its_peers_know_is_named_as_they_name_it() -> None:
         with_replica(healthy(3), silent),
         "node3",
         running=DOWN,
-        server_name=Missing(State.UNREACHABLE, "refuses connections"),
-        log=Missing(State.NOT_ASKED, "no log"),
+        server_name=Missing(EvidenceState.UNREACHABLE, "refuses connections"),
+        log=Missing(EvidenceState.NOT_ASKED, "no log"),
     )
 
     assert states(cluster)[2] is CopyState.OFFLINE

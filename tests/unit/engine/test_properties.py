@@ -4,10 +4,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from symphony_doctor.engine.explain import explain
-from symphony_doctor.engine.run import Outcome
+from symphony_doctor.engine.run import CheckOutcome
 from symphony_doctor.model.check import Because, Same
 from symphony_doctor.model.finding import EvidenceEntry, Finding, Severity, Subject
-from symphony_doctor.model.report import CheckResult, Status
+from symphony_doctor.model.report import CheckResult, CheckStatus
 
 from .builder import check
 
@@ -34,12 +34,12 @@ because = st.builds(Because, st.sampled_from(CODES), st.sampled_from(SAME))
 
 
 @st.composite
-def outcomes(draw: st.DrawFn) -> list[Outcome]:
+def outcomes(draw: st.DrawFn) -> list[CheckOutcome]:
     """Draw what any checks may have found, whichever of each other they say explain them."""
     return [
-        Outcome(
+        CheckOutcome(
             check(code, explained_by=draw(st.lists(because, max_size=4))),
-            CheckResult(code, f"rule-{code.lower()}", Status.FAILED, "", 1.0, "a test"),
+            CheckResult(code, f"rule-{code.lower()}", CheckStatus.FAILED, "", 1.0, "a test"),
             tuple(draw(st.lists(findings, max_size=4))),
         )
         for code in draw(st.lists(st.sampled_from(CODES), unique=True))
@@ -47,7 +47,7 @@ def outcomes(draw: st.DrawFn) -> list[Outcome]:
 
 
 @given(outcomes())
-def test_every_cause_is_a_finding_of_the_report_and_leads_to_a_root(every: list[Outcome]) -> None:
+def test_every_cause_is_a_finding_of_the_report_and_leads_to_a_root(every: list[CheckOutcome]) -> None:
     found = explain(every)
     causes = {item.id: item.cause for item in found}
 
@@ -62,14 +62,14 @@ def test_every_cause_is_a_finding_of_the_report_and_leads_to_a_root(every: list[
 
 
 @given(outcomes())
-def test_a_cause_stands_before_what_it_explains(every: list[Outcome]) -> None:
+def test_a_cause_stands_before_what_it_explains(every: list[CheckOutcome]) -> None:
     place = {item.id: at for at, item in enumerate(explain(every))}
 
     assert all(place[item.cause] < place[item.id] for item in explain(every) if item.cause is not None)
 
 
 @given(outcomes())
-def test_no_finding_is_lost_and_none_is_made_up(every: list[Outcome]) -> None:
+def test_no_finding_is_lost_and_none_is_made_up(every: list[CheckOutcome]) -> None:
     said = {(outcome.check.code, finding) for outcome in every for finding in outcome.findings}
     found = explain(every)
 
@@ -78,10 +78,10 @@ def test_no_finding_is_lost_and_none_is_made_up(every: list[Outcome]) -> None:
 
 
 @given(outcomes(), st.data())
-def test_the_order_of_checks_and_findings_changes_nothing(every: list[Outcome], data: st.DataObject) -> None:
-    def shuffled(outcome: Outcome) -> Outcome:
+def test_the_order_of_checks_and_findings_changes_nothing(every: list[CheckOutcome], data: st.DataObject) -> None:
+    def shuffled(outcome: CheckOutcome) -> CheckOutcome:
         order = data.draw(st.permutations(outcome.findings))
-        return Outcome(outcome.check, outcome.result, tuple(order))
+        return CheckOutcome(outcome.check, outcome.result, tuple(order))
 
     other = data.draw(st.permutations([shuffled(outcome) for outcome in every]))
 

@@ -14,12 +14,12 @@ from msgspec.structs import replace
 
 from symphony_doctor.engine import isolation
 from symphony_doctor.engine import run as module
-from symphony_doctor.engine.run import Outcome, run
+from symphony_doctor.engine.run import CheckOutcome, run
 from symphony_doctor.model.check import Check, Parameter
 from symphony_doctor.model.cluster import Cluster
-from symphony_doctor.model.evidence import Missing, State
+from symphony_doctor.model.evidence import EvidenceState, Missing
 from symphony_doctor.model.finding import Finding, Gap, Severity, Subject
-from symphony_doctor.model.report import Status
+from symphony_doctor.model.report import CheckStatus
 from symphony_doctor.testing import NOW, installed_checks
 
 from .builder import CLUSTER, NOT_ASKED, TIMED_OUT, check, finding, saying
@@ -32,10 +32,10 @@ class WordlessError(Exception):
         raise RuntimeError("no words")
 
 
-def outcome(function: Callable[..., Any]) -> Outcome:
+def outcome(function: Callable[..., Any]) -> CheckOutcome:
     """Run a check before a good one, and see that the good one is not harmed."""
     bad, good = run([check("XY001", function), GOOD], CLUSTER, deadline=60.0)
-    assert (good.result.status, good.findings) == (Status.FAILED, (finding("good"),))
+    assert (good.result.status, good.findings) == (CheckStatus.FAILED, (finding("good"),))
     return bad
 
 
@@ -62,28 +62,28 @@ def raising(error: BaseException) -> Callable[[Cluster], Iterator[Finding | Gap]
 def test_nothing_said_is_passed() -> None:
     result = outcome(saying()).result
 
-    assert (result.status, result.reason, result.unproven) == (Status.PASSED, "", False)
+    assert (result.status, result.reason, result.unproven) == (CheckStatus.PASSED, "", False)
     assert (result.code, result.name, result.origin) == ("XY001", "rule-xy001", "a test")
 
 
 def test_a_finding_fails_the_check() -> None:
     said = outcome(saying(finding("a"), finding("b")))
 
-    assert (said.result.status, said.result.reason) == (Status.FAILED, "")
+    assert (said.result.status, said.result.reason) == (CheckStatus.FAILED, "")
     assert said.findings == (finding("a"), finding("b"))
 
 
 def test_a_gap_alone_is_skipped_and_never_passed() -> None:
     result = outcome(saying(Gap("node3", TIMED_OUT), Gap("node2", TIMED_OUT), Gap(None, NOT_ASKED))).result
 
-    assert result.status is Status.SKIPPED
+    assert result.status is CheckStatus.SKIPPED
     assert result.reason == "node3, node2: no answer within 5 s; no credentials"
 
 
 def test_findings_win_and_name_the_gaps() -> None:
     said = outcome(saying(Gap("node3", TIMED_OUT), finding("a")))
 
-    assert said.result.status is Status.FAILED
+    assert said.result.status is CheckStatus.FAILED
     assert said.result.reason == "node3: no answer within 5 s"
     assert said.findings == (finding("a"),)
 
@@ -91,25 +91,25 @@ def test_findings_win_and_name_the_gaps() -> None:
 @pytest.mark.parametrize(
     ("state", "unproven"),
     [
-        (State.NOT_ASKED, False),
-        (State.ABSENT, False),
-        (State.DENIED, True),
-        (State.TIMED_OUT, True),
-        (State.UNREACHABLE, True),
-        (State.UNREADABLE, True),
-        (State.TOO_LARGE, True),
+        (EvidenceState.NOT_ASKED, False),
+        (EvidenceState.ABSENT, False),
+        (EvidenceState.DENIED, True),
+        (EvidenceState.TIMED_OUT, True),
+        (EvidenceState.UNREACHABLE, True),
+        (EvidenceState.UNREADABLE, True),
+        (EvidenceState.TOO_LARGE, True),
     ],
 )
-def test_a_gap_is_unproven_where_the_evidence_was_asked_for(state: State, *, unproven: bool) -> None:
+def test_a_gap_is_unproven_where_the_evidence_was_asked_for(state: EvidenceState, *, unproven: bool) -> None:
     result = outcome(saying(Gap("node1", Missing(state, "why")))).result
 
-    assert (result.status, result.unproven) == (Status.SKIPPED, unproven)
+    assert (result.status, result.unproven) == (CheckStatus.SKIPPED, unproven)
 
 
 def test_get_on_missing_evidence_skips_the_check() -> None:
     result = outcome(lambda _cluster: TIMED_OUT.get()).result
 
-    assert (result.status, result.reason) == (Status.SKIPPED, "no answer within 5 s")
+    assert (result.status, result.reason) == (CheckStatus.SKIPPED, "no answer within 5 s")
     assert result.unproven
 
 
@@ -129,7 +129,7 @@ def test_get_on_missing_evidence_skips_the_check() -> None:
 def test_a_crash_is_said_with_its_place_and_keeps_what_was_found_before(error: BaseException) -> None:
     said = outcome(raising(error))
 
-    assert said.result.status is Status.CRASHED
+    assert said.result.status is CheckStatus.CRASHED
     assert said.result.reason.startswith(type(error).__name__)
     assert " in function, line " in said.result.reason
     assert said.result.reason.endswith("of test_run.py")
@@ -141,7 +141,7 @@ def test_a_crash_does_not_become_a_skip_by_a_gap_before_it() -> None:
         yield Gap("node1", TIMED_OUT)
         raise ValueError("boom")
 
-    assert outcome(function).result.status is Status.CRASHED
+    assert outcome(function).result.status is CheckStatus.CRASHED
 
 
 def test_the_words_of_an_error_are_cut() -> None:
@@ -172,14 +172,14 @@ def test_the_words_of_an_error_are_cut() -> None:
 def test_what_is_no_finding_crashes_the_check_and_not_the_doctor(said: object, reason: str) -> None:
     result = outcome(saying(finding("before"), said)).result
 
-    assert result.status is Status.CRASHED
+    assert result.status is CheckStatus.CRASHED
     assert reason in result.reason
 
 
 def test_a_list_in_place_of_a_tuple_is_made_one() -> None:
     said = outcome(saying(other(nodes=["node1"])))
 
-    assert said.result.status is Status.FAILED
+    assert said.result.status is CheckStatus.FAILED
     assert said.findings == (finding("a", "node1"),)
     assert isinstance(hash(said.findings), int)
 
@@ -187,7 +187,7 @@ def test_a_list_in_place_of_a_tuple_is_made_one() -> None:
 def test_a_function_that_returns_nothing_crashed() -> None:
     result = outcome(lambda _cluster: None).result
 
-    assert result.status is Status.CRASHED
+    assert result.status is CheckStatus.CRASHED
     assert "NoneType" in result.reason
 
 
@@ -202,10 +202,10 @@ def test_a_check_that_never_returns_is_left_behind(monkeypatch: pytest.MonkeyPat
     hung, good = run([check("XY001", function), GOOD], CLUSTER, deadline=0.5)
     release.set()
 
-    assert (hung.result.status, hung.result.reason) == (Status.CRASHED, "timed out after 3 s")
+    assert (hung.result.status, hung.result.reason) == (CheckStatus.CRASHED, "timed out after 3 s")
     assert hung.findings == ()
     assert hung.result.duration_ms == 3000
-    assert good.result.status is Status.FAILED
+    assert good.result.status is CheckStatus.FAILED
 
 
 def test_a_check_that_works_for_ever_is_left_behind(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -221,7 +221,7 @@ def test_a_check_that_works_for_ever_is_left_behind(monkeypatch: pytest.MonkeyPa
     hung, good = run([check("XY001", function), GOOD], CLUSTER, deadline=0.5)
     stopped = True
 
-    assert (hung.result.status, good.result.status) == (Status.CRASHED, Status.FAILED)
+    assert (hung.result.status, good.result.status) == (CheckStatus.CRASHED, CheckStatus.FAILED)
     assert "timed out" in hung.result.reason
     assert " 0.5 s of CPU time" in hung.result.reason
 
@@ -235,7 +235,7 @@ def test_a_check_that_waits_for_a_busy_host_does_not_crash() -> None:
 
     (said,) = run([check("XY001", function)], CLUSTER, deadline=0.2)
 
-    assert (said.result.status, said.findings) == (Status.FAILED, (finding("late"),))
+    assert (said.result.status, said.findings) == (CheckStatus.FAILED, (finding("late"),))
 
 
 def test_the_cpu_time_of_other_threads_counts_for_no_check() -> None:
@@ -257,7 +257,7 @@ def test_the_cpu_time_of_other_threads_counts_for_no_check() -> None:
     for each in others:
         each.join()
 
-    assert said.result.status is Status.FAILED
+    assert said.result.status is CheckStatus.FAILED
 
 
 def test_what_a_check_prints_after_it_was_given_up_does_not_reach_the_report(
@@ -294,7 +294,7 @@ def test_findings_without_end_are_not_kept(monkeypatch: pytest.MonkeyPatch) -> N
 
     said = outcome(function)
 
-    assert (said.result.status, said.result.reason) == (Status.CRASHED, "yielded more than 10 findings")
+    assert (said.result.status, said.result.reason) == (CheckStatus.CRASHED, "yielded more than 10 findings")
     assert said.findings == ()
 
 
@@ -338,7 +338,7 @@ def test_thresholds_are_given_by_code(parameters: dict[str, dict[str, float]] | 
 def test_a_threshold_that_a_check_does_not_have_is_a_crash_and_no_silence() -> None:
     (said,) = run([threshold()], CLUSTER, parameters={"XY001": {"least": 1}})
 
-    assert said.result.status is Status.CRASHED
+    assert said.result.status is CheckStatus.CRASHED
     assert "least" in said.result.reason
 
 
@@ -365,12 +365,12 @@ def test_without_any_node_nothing_is_said_and_nothing_passes() -> None:
     """An address that refuses connections is no cluster without quorum, and none that is healthy."""
     outcomes = run(installed_checks(), Cluster(observed_at=NOW, name="", nodes=()))
     assert [outcome.check.code for outcome in outcomes if outcome.findings] == []
-    assert {outcome.result.status for outcome in outcomes} == {Status.SKIPPED}
+    assert {outcome.result.status for outcome in outcomes} == {CheckStatus.SKIPPED}
     unproven = {outcome.result.reason for outcome in outcomes if outcome.result.unproven}
     assert unproven == {"no node found"}
 
 
 def test_a_reason_that_another_one_of_the_same_node_contains_is_given_once() -> None:
-    offline, both = (Missing(State.NOT_ASKED, why) for why in ("no network", "no directory, and no network"))
+    offline, both = (Missing(EvidenceState.NOT_ASKED, why) for why in ("no network", "no directory, and no network"))
     gaps = (Gap("node1", offline), Gap("node1", both), Gap("node2", offline))
     assert outcome(saying(*gaps)).result.reason == "node1: no directory, and no network; node2: no network"

@@ -5,26 +5,26 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from symphony_doctor.engine.diagnose import diagnose
-from symphony_doctor.legacy.commands import typed
+from symphony_doctor.legacy.commands import to_typed_steps
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Command, Operation
-from symphony_doctor.model.evidence import Missing, Seen, State
+from symphony_doctor.model.evidence import EvidenceState, Missing, Seen
 from symphony_doctor.model.finding import Remedy
 from symphony_doctor.model.jetstream import MetaStore
 from symphony_doctor.model.raft import peer_id
 from symphony_doctor.model.server import Running
-from symphony_doctor.safety.refusal import operations
+from symphony_doctor.safety.refusal import nodes_by_operation_of
 from symphony_doctor.testing import SYSTEM, changed, healthy, installed_checks
 
 NODES = ("node1", "node2", "node3")
-NO_STORE = Missing(State.ABSENT, "no such directory")
-UNSEEN = Missing(State.NOT_ASKED, "its directory was not given")
+NO_STORE = Missing(EvidenceState.ABSENT, "no such directory")
+UNSEEN = Missing(EvidenceState.NOT_ASKED, "its directory was not given")
 
 
 def two_down(store: Missing) -> Cluster:
     """Return three nodes of which two are down, with this to say of their stores; the third one has the data."""
     cluster = healthy()
-    gone = Missing(State.UNREACHABLE, "its server is down")
+    gone = Missing(EvidenceState.UNREACHABLE, "its server is down")
     for name in NODES[:2]:
         running = Seen(Running(up=False, how="connection refused"), "INFO")
         cluster = changed(
@@ -61,4 +61,7 @@ def test_what_is_unknown_is_a_condition() -> None:
 def test_operations_by_what_they_do() -> None:
     start = Command(("a",), "node1", operation=Operation.START)
     remedy = Remedy("t", (start, replace(start, node="node2"), Command(("b",), operation=Operation.REMOVE, target="X")))
-    assert operations(typed(remedy.commands)) == {Operation.START: ("node1", "node2"), Operation.REMOVE: ("X",)}
+    assert nodes_by_operation_of(to_typed_steps(remedy.commands)) == {
+        Operation.START: ("node1", "node2"),
+        Operation.REMOVE: ("X",),
+    }

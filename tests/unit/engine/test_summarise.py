@@ -17,7 +17,7 @@ from symphony_doctor.model.judging import Judging, Mute
 from symphony_doctor.model.report import MuteState, Report
 from symphony_doctor.model.steps import Inspect, Nats, Restart
 from symphony_doctor.reports import FORMATS
-from symphony_doctor.reports.baseline import narrowed
+from symphony_doctor.reports.baseline import narrow_to_baseline_changes
 from symphony_doctor.reports.comparison import compare
 from symphony_doctor.reports.json_v1 import ReportV1, convert
 from symphony_doctor.testing import healthy
@@ -119,10 +119,12 @@ def test_a_baseline_knows_the_single_findings(*, is_summarised: bool) -> None:
     written = FORMATS["json"](summarise(report_of(13)) if is_summarised else report_of(13))
     before = msgspec.json.decode(written, type=ReportV1)
     assert not compare(before, convert(summarise(report_of(13)))).is_worse
-    same = summarise(narrowed(report_of(13), before))
+    same = summarise(narrow_to_baseline_changes(report_of(13), before))
     assert same.since is not None
     assert (same.findings, len(same.since.still), same.since.gone) == ((), 13, ())
-    assert [each.finding.title for each in summarise(narrowed(report_of(14), before)).findings] == ["s13"]
+    assert [each.finding.title for each in summarise(narrow_to_baseline_changes(report_of(14), before)).findings] == [
+        "s13"
+    ]
 
 
 @pytest.mark.parametrize("format_", ["prometheus", "junit", "sarif"])

@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from symphony_doctor.engine.diagnose import diagnose
-from symphony_doctor.engine.run import Outcome
+from symphony_doctor.engine.run import CheckOutcome
 from symphony_doctor.engine.waiting import SETTLING_SECONDS, seconds_until_futile, without_repeated_waits
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.finding import Remedy, Severity
@@ -86,5 +86,5 @@ def test_a_wait_offers_another_only_after_a_change_or_if_a_longer_one_can_help(
 ) -> None:
     (check,) = (check for check in CHECKS if check.code == code)
     finding = builder.found(code, "x", "X", remedies=(Remedy("Wait", steps),)).finding
-    (outcome,) = without_repeated_waits([Outcome(check, *builder.passed(code), (finding,))], 300)
+    (outcome,) = without_repeated_waits([CheckOutcome(check, *builder.passed(code), (finding,))], 300)
     assert outcome.findings[0].remedies[0].commands == (steps if is_kept else ())

@@ -4,7 +4,7 @@ import pytest
 from msgspec.structs import replace
 
 from symphony_doctor.engine.waits import with_waits
-from symphony_doctor.model.finding import Blocker, Remedy, Severity, advised, with_blocker
+from symphony_doctor.model.finding import Blocker, Remedy, Severity, remedy_from_advice, with_blocker
 from tests.unit.reports import builder
 
 WARNING = "Do not restart node2 yet: its certificate has expired"
@@ -39,7 +39,7 @@ def test_the_warning_stays_where_no_finding_covers_it(others) -> None:
 
 
 def test_advice_in_prose_has_its_warning_first() -> None:
-    remedy = advised("Stop it. Do not rename it. Its log has the line")
+    remedy = remedy_from_advice("Stop it. Do not rename it. Its log has the line")
     assert (remedy.title, *remedy.parts) == ("Stop it", ("First", "Do not rename it"), ("Note", "Its log has the line"))
 
 

@@ -14,8 +14,8 @@ from symphony_doctor.formats.nats.seeds import derived_seed, make_user, signer_i
 from symphony_doctor.model.access import user_signers
 from symphony_doctor.testing import token
 
-OWN, SIGNING, SCOPED, OTHER = (nkey.create_seed(nkey.Kind.ACCOUNT) for _ in range(4))
-OPERATOR = nkey.create_seed(nkey.Kind.OPERATOR)
+OWN, SIGNING, SCOPED, OTHER = (nkey.create_seed(nkey.NkeyKind.ACCOUNT) for _ in range(4))
+OPERATOR = nkey.create_seed(nkey.NkeyKind.OPERATOR)
 KEY = nkey.public_of_seed(OWN)
 ACCOUNT = replace(
     token("account", KEY, nkey.public_of_seed(OPERATOR)),

@@ -8,14 +8,14 @@ import pytest
 
 from symphony_doctor.formats.position import FormatError
 from symphony_doctor.formats.services import compose_file
-from symphony_doctor.formats.services.compose_file import EnvFile, Mount, Project, Service, Volume
+from symphony_doctor.formats.services.compose_file import ComposeService, EnvFile, Mount, Project, Volume
 
 
 def parse(*texts: str, **variables: str) -> Project:
     return compose_file.parse([(text.encode(), f"compose{index}.yaml") for index, text in enumerate(texts)], variables)
 
 
-def service(text: str, **variables: str) -> Service:
+def service(text: str, **variables: str) -> ComposeService:
     return parse("services:\n  symphony:\n" + text, **variables).services[0]
 
 

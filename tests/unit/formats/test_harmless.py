@@ -16,12 +16,12 @@ from symphony_doctor.formats.nats import nkey
 from symphony_doctor.formats.nats.config.known_values import OPTIONS
 from symphony_doctor.formats.nats.config.option_kinds import BLOCKS, RESOLVER, TOP
 from symphony_doctor.formats.nats.settings import nats_settings
-from symphony_doctor.formats.secrets.harmless import Block, Rule, Shape, is_key_name, is_variable_name, shown
+from symphony_doctor.formats.secrets.harmless import Rule, SettingGroup, Shape, is_key_name, is_variable_name, shown
 from symphony_doctor.model.configuration import Setting
 from symphony_doctor.model.identity import Flaw
 from symphony_doctor.secrets.redaction import Secrets
 
-SEED = nkey.create_seed(nkey.Kind.ACCOUNT)
+SEED = nkey.create_seed(nkey.NkeyKind.ACCOUNT)
 KEY = nkey.public_of_seed(SEED)
 
 
@@ -59,7 +59,7 @@ def test_every_option_of_the_server_is_harmless_or_secret() -> None:
     blocks: dict[str, Mapping[str, Any]] = {**BLOCKS, "resolver": RESOLVER}
     for name, options in blocks.items():
         block = OPTIONS.inside(name)
-        assert isinstance(block, Block)
+        assert isinstance(block, SettingGroup)
         undecided |= {f"{name}.{key}" for key in options if block.inside(key) is None} - SECRET
     assert undecided == set()
 

@@ -18,13 +18,13 @@ from symphony_doctor.formats.nats.jwt import (
     JetStreamLimits,
     Jwt,
     JwtError,
-    Reason,
+    JwtErrorReason,
     decode,
     peek_kind,
     undecorated,
     untimely,
 )
-from symphony_doctor.formats.nats.nkey import Kind
+from symphony_doctor.formats.nats.nkey import NkeyKind
 from symphony_doctor.model.identity import OperatorIdentity
 from symphony_doctor.sources.node.tokens import token_of
 from tests.support.scoped_keys import scoped_key
@@ -70,7 +70,7 @@ PLAIN_ACCOUNT = (
 NOW = 1_795_541_831
 
 
-def keys(kind: Kind) -> tuple[str, str]:
+def keys(kind: NkeyKind) -> tuple[str, str]:
     seed = nkey.create_seed(kind)
     return seed, nkey.public_of_seed(seed)
 
@@ -88,7 +88,7 @@ def parts(header: object, claims: object, seed: str, *, version: int = 2) -> str
 
 def made(**changes: Any) -> str:
     """Give an operator whose claims were changed after the fact, well signed."""
-    seed, public = keys(Kind.OPERATOR)
+    seed, public = keys(NkeyKind.OPERATOR)
     claims = {"sub": public, "iss": public, "nats": {"type": "operator", "version": 2}}
     return parts({"typ": "JWT", "alg": "ed25519-nkey"}, {**claims, **changes}, seed)
 
@@ -97,11 +97,11 @@ class Trust:
     """An operator, an account and a user, with signing keys on both levels."""
 
     def __init__(self, *, strict: bool = False, **account: Any) -> None:
-        self.operator_seed, operator = keys(Kind.OPERATOR)
-        self.operator_key_seed, operator_key = keys(Kind.OPERATOR)
-        self.account_seed, self.account_public = keys(Kind.ACCOUNT)
-        self.key_seed, key = keys(Kind.ACCOUNT)
-        self.scoped_seed, scoped = keys(Kind.ACCOUNT)
+        self.operator_seed, operator = keys(NkeyKind.OPERATOR)
+        self.operator_key_seed, operator_key = keys(NkeyKind.OPERATOR)
+        self.account_seed, self.account_public = keys(NkeyKind.ACCOUNT)
+        self.key_seed, key = keys(NkeyKind.ACCOUNT)
+        self.scoped_seed, scoped = keys(NkeyKind.ACCOUNT)
         self.operator = decode(
             jwt_make.encode(
                 jwt_make.operator_claims(operator, "O", signing_keys=[operator_key], strict_signing_key_usage=strict),
@@ -114,7 +114,7 @@ class Trust:
         self.account = decode(jwt_make.encode(self.account_claims, self.operator_key_seed, issued_at=NOW))
 
     def user(self, seed: str, **claims: Any) -> Jwt:
-        public = keys(Kind.USER)[1]
+        public = keys(NkeyKind.USER)[1]
         return decode(jwt_make.encode(jwt_make.user_claims(public, "U", **claims), seed, issued_at=NOW))
 
 
@@ -183,30 +183,30 @@ def test_grants_jetstream_as_the_server_counts(limits: JetStreamLimits, granted:
 @pytest.mark.parametrize(
     ("text", "reason"),
     [
-        ("", Reason.EMPTY),
-        (b"\n", Reason.EMPTY),
-        (b"\0" * 900, Reason.EMPTY),
-        ("A" * (MAX_SIZE + 1), Reason.TOO_LARGE),
-        ("hello", Reason.NOT_A_JWT),
-        ("a.b", Reason.NOT_A_JWT),
-        ("a.b.c.d", Reason.NOT_A_JWT),
-        ("<h>.<t>.<ml>", Reason.NOT_A_JWT),
-        ("größe", Reason.NOT_A_JWT),
-        (b"\xff\xfe", Reason.NOT_A_JWT),
-        ("a.b.c", Reason.BAD_HEADER),
-        (OPERATOR[:20], Reason.TRUNCATED),
-        (OPERATOR[:300], Reason.TRUNCATED),
-        (OPERATOR[:-1], Reason.TRUNCATED),
-        (OPERATOR[: OPERATOR.rindex(".")], Reason.TRUNCATED),
-        (OPERATOR[: OPERATOR.rindex(".") + 1], Reason.TRUNCATED),
-        (OPERATOR[: OPERATOR.rindex(".") + 6], Reason.TRUNCATED),
-        (OPERATOR + "AAAA", Reason.BAD_SIGNATURE),
-        (OPERATOR[:-1] + "=", Reason.BAD_SIGNATURE),
-        (f" {OPERATOR}", Reason.NOT_A_JWT),
+        ("", JwtErrorReason.EMPTY),
+        (b"\n", JwtErrorReason.EMPTY),
+        (b"\0" * 900, JwtErrorReason.EMPTY),
+        ("A" * (MAX_SIZE + 1), JwtErrorReason.TOO_LARGE),
+        ("hello", JwtErrorReason.NOT_A_JWT),
+        ("a.b", JwtErrorReason.NOT_A_JWT),
+        ("a.b.c.d", JwtErrorReason.NOT_A_JWT),
+        ("<h>.<t>.<ml>", JwtErrorReason.NOT_A_JWT),
+        ("größe", JwtErrorReason.NOT_A_JWT),
+        (b"\xff\xfe", JwtErrorReason.NOT_A_JWT),
+        ("a.b.c", JwtErrorReason.BAD_HEADER),
+        (OPERATOR[:20], JwtErrorReason.TRUNCATED),
+        (OPERATOR[:300], JwtErrorReason.TRUNCATED),
+        (OPERATOR[:-1], JwtErrorReason.TRUNCATED),
+        (OPERATOR[: OPERATOR.rindex(".")], JwtErrorReason.TRUNCATED),
+        (OPERATOR[: OPERATOR.rindex(".") + 1], JwtErrorReason.TRUNCATED),
+        (OPERATOR[: OPERATOR.rindex(".") + 6], JwtErrorReason.TRUNCATED),
+        (OPERATOR + "AAAA", JwtErrorReason.BAD_SIGNATURE),
+        (OPERATOR[:-1] + "=", JwtErrorReason.BAD_SIGNATURE),
+        (f" {OPERATOR}", JwtErrorReason.NOT_A_JWT),
     ],
-    ids=lambda value: value if isinstance(value, Reason) else "",
+    ids=lambda value: value if isinstance(value, JwtErrorReason) else "",
 )
-def test_what_is_refused_and_why(text: str | bytes, reason: Reason) -> None:
+def test_what_is_refused_and_why(text: str | bytes, reason: JwtErrorReason) -> None:
     with pytest.raises(JwtError) as raised:
         decode(text)
     assert raised.value.reason is reason
@@ -216,25 +216,25 @@ def test_what_is_refused_and_why(text: str | bytes, reason: Reason) -> None:
 @pytest.mark.parametrize(
     ("changes", "reason"),
     [
-        ({"exp": "soon"}, Reason.BAD_CLAIMS),
-        ({"iat": 1.5}, Reason.BAD_CLAIMS),
-        ({"exp": True}, Reason.BAD_CLAIMS),
-        ({"exp": 2**63}, Reason.BAD_CLAIMS),
-        ({"name": 5}, Reason.BAD_CLAIMS),
-        ({"nats": []}, Reason.BAD_CLAIMS),
-        ({"nats": {"type": "operator"}}, Reason.BAD_CLAIMS),
-        ({"nats": {"type": "operator", "version": 3}}, Reason.NEWER_VERSION),
-        ({"nats": {}}, Reason.WRONG_TYPE),
-        ({"nats": None}, Reason.WRONG_TYPE),
-        ({"nats": {"type": "operator", "version": 2, "signing_keys": "O"}}, Reason.BAD_CLAIMS),
-        ({"nats": {"type": "operator", "version": 2, "signing_keys": [1]}}, Reason.BAD_CLAIMS),
-        ({"nats": {"type": "operator", "version": 2, "strict_signing_key_usage": 1}}, Reason.BAD_CLAIMS),
-        ({"nats": {"type": "account", "version": 2}}, Reason.BAD_CLAIMS),
-        ({"sub": ""}, Reason.BAD_CLAIMS),
-        ({"iss": "U"}, Reason.BAD_CLAIMS),
+        ({"exp": "soon"}, JwtErrorReason.BAD_CLAIMS),
+        ({"iat": 1.5}, JwtErrorReason.BAD_CLAIMS),
+        ({"exp": True}, JwtErrorReason.BAD_CLAIMS),
+        ({"exp": 2**63}, JwtErrorReason.BAD_CLAIMS),
+        ({"name": 5}, JwtErrorReason.BAD_CLAIMS),
+        ({"nats": []}, JwtErrorReason.BAD_CLAIMS),
+        ({"nats": {"type": "operator"}}, JwtErrorReason.BAD_CLAIMS),
+        ({"nats": {"type": "operator", "version": 3}}, JwtErrorReason.NEWER_VERSION),
+        ({"nats": {}}, JwtErrorReason.WRONG_TYPE),
+        ({"nats": None}, JwtErrorReason.WRONG_TYPE),
+        ({"nats": {"type": "operator", "version": 2, "signing_keys": "O"}}, JwtErrorReason.BAD_CLAIMS),
+        ({"nats": {"type": "operator", "version": 2, "signing_keys": [1]}}, JwtErrorReason.BAD_CLAIMS),
+        ({"nats": {"type": "operator", "version": 2, "strict_signing_key_usage": 1}}, JwtErrorReason.BAD_CLAIMS),
+        ({"nats": {"type": "account", "version": 2}}, JwtErrorReason.BAD_CLAIMS),
+        ({"sub": ""}, JwtErrorReason.BAD_CLAIMS),
+        ({"iss": "U"}, JwtErrorReason.BAD_CLAIMS),
     ],
 )
-def test_claims_that_are_refused_and_why(changes: dict[str, Any], reason: Reason) -> None:
+def test_claims_that_are_refused_and_why(changes: dict[str, Any], reason: JwtErrorReason) -> None:
     with pytest.raises(JwtError) as raised:
         decode(made(**changes))
     assert raised.value.reason is reason
@@ -242,27 +242,27 @@ def test_claims_that_are_refused_and_why(changes: dict[str, Any], reason: Reason
 
 @pytest.mark.parametrize("header", [{"typ": "JWT", "alg": "RS256"}, {"typ": "x", "alg": "ed25519"}, {}, [], b"{"])
 def test_headers_of_others_are_refused(header: object) -> None:
-    seed, public = keys(Kind.OPERATOR)
+    seed, public = keys(NkeyKind.OPERATOR)
     text = parts(header, {"sub": public}, seed)
     with pytest.raises(JwtError) as raised:
         decode(text)
-    assert raised.value.reason is Reason.BAD_HEADER
+    assert raised.value.reason is JwtErrorReason.BAD_HEADER
     assert peek_kind(text) is None
 
 
 @pytest.mark.parametrize("claims", [b"[" * 200_000, b"{", b"[]", b'{"a":NaN}', b'{"a":' + b"9" * 5000 + b"}", b"\xff"])
 def test_claims_that_are_no_json_object(claims: bytes) -> None:
-    text = parts({"typ": "JWT", "alg": "ed25519-nkey"}, claims, keys(Kind.OPERATOR)[0])
+    text = parts({"typ": "JWT", "alg": "ed25519-nkey"}, claims, keys(NkeyKind.OPERATOR)[0])
     with pytest.raises(JwtError) as raised:
         decode(text)
-    assert raised.value.reason is Reason.BAD_CLAIMS
+    assert raised.value.reason is JwtErrorReason.BAD_CLAIMS
 
 
 def test_expected_kind() -> None:
     assert decode(OPERATOR, "operator").kind == "operator"
     with pytest.raises(JwtError) as raised:
         decode(OPERATOR, "account")
-    assert raised.value.reason is Reason.WRONG_TYPE
+    assert raised.value.reason is JwtErrorReason.WRONG_TYPE
 
 
 def test_line_ends_after_it_are_no_part_of_it() -> None:
@@ -286,7 +286,7 @@ def test_a_bad_signature_is_a_field() -> None:
 
 
 def test_version_1_is_read() -> None:
-    seed, public = keys(Kind.ACCOUNT)
+    seed, public = keys(NkeyKind.ACCOUNT)
     claims = {"sub": public, "iss": public, "type": "account", "nats": {"limits": {"subs": -1}, "signing_keys": []}}
     jwt = decode(parts({"typ": "jwt", "alg": "ed25519"}, claims, seed, version=1))
     assert (jwt.kind, jwt.version, jwt.signature_valid) == ("account", 1, True)
@@ -341,25 +341,30 @@ FIELDS = ["type", "version", "limits", "signing_keys", "tiered_limits", "pub", "
 )
 @settings(max_examples=200)
 def test_any_json_as_claims_is_a_jwt_or_a_jwt_error(claims: dict[str, Any], kind: str, nats: dict[str, Any]) -> None:
-    kinds = {"operator": Kind.OPERATOR, "account": Kind.ACCOUNT, "user": Kind.USER, "generic": Kind.SERVER}
+    kinds = {
+        "operator": NkeyKind.OPERATOR,
+        "account": NkeyKind.ACCOUNT,
+        "user": NkeyKind.USER,
+        "generic": NkeyKind.SERVER,
+    }
     public = keys(kinds[kind])[1]
-    issuer = keys(Kind.ACCOUNT)[1]
+    issuer = keys(NkeyKind.ACCOUNT)[1]
     base = {"sub": public, "iss": issuer, "nats": {"type": kind, "version": 2, **nats}, **claims}
     with contextlib.suppress(JwtError):
-        hash(decode(parts({"typ": "JWT", "alg": "ed25519-nkey"}, base, keys(Kind.ACCOUNT)[0])))
+        hash(decode(parts({"typ": "JWT", "alg": "ed25519-nkey"}, base, keys(NkeyKind.ACCOUNT)[0])))
 
 
 @given(st.integers(0, len(TIERED_ACCOUNT) - 1))
 def test_every_cut_is_refused_as_truncated(length: int) -> None:
     with pytest.raises(JwtError) as raised:
         decode(TIERED_ACCOUNT[:length])
-    assert raised.value.reason in {Reason.TRUNCATED, Reason.EMPTY, Reason.NOT_A_JWT}
-    assert raised.value.reason is Reason.TRUNCATED or length < 3
+    assert raised.value.reason in {JwtErrorReason.TRUNCATED, JwtErrorReason.EMPTY, JwtErrorReason.NOT_A_JWT}
+    assert raised.value.reason is JwtErrorReason.TRUNCATED or length < 3
 
 
 @given(st.text(max_size=30), st.integers(1, 2**40), st.integers(1, 2**40))
 def test_what_is_made_is_read_back(name: str, expires_at: int, issued_at: int) -> None:
-    seed, public = keys(Kind.OPERATOR)
+    seed, public = keys(NkeyKind.OPERATOR)
     claims = jwt_make.operator_claims(public, name, expires_at=expires_at)
     jwt = decode(jwt_make.encode(claims, seed, issued_at=issued_at))
     assert (jwt.subject, jwt.expires_at, jwt.issued_at) == (public, expires_at, issued_at)
@@ -374,7 +379,7 @@ def test_identifier_is_that_of_the_go_library() -> None:
     )
     digest = hashlib.new("sha512_256", claims.encode()).digest()
     assert jwt.jti == base64.b32encode(digest).decode().rstrip("=")
-    seed, public = keys(Kind.OPERATOR)
+    seed, public = keys(NkeyKind.OPERATOR)
     own = decode(jwt_make.encode(jwt_make.operator_claims(public, jwt.name), seed, issued_at=NOW))
     ours = claims.replace(jwt.subject, public)
     assert own.jti == base64.b32encode(hashlib.new("sha512_256", ours.encode()).digest()).decode().rstrip("=")
@@ -425,7 +430,7 @@ def test_validity(expires_at: int | None, not_before: int | None, expected: str 
 
 def test_credentials_file() -> None:
     trust = Trust()
-    seed = nkey.create_seed(Kind.USER)
+    seed = nkey.create_seed(NkeyKind.USER)
     text = jwt_make.credentials_file(trust.user(trust.account_seed).text, seed)
     assert decode(undecorated(text)).kind == "user"
     (span,) = nkey.find_seeds(text)

@@ -16,9 +16,9 @@ from symphony_doctor.formats.nats.jwt_change import (
     with_lasting_key,
 )
 
-SEEDS = {nkey.public_of_seed(seed): seed for seed in (nkey.create_seed(nkey.Kind.OPERATOR) for _ in range(3))}
+SEEDS = {nkey.public_of_seed(seed): seed for seed in (nkey.create_seed(nkey.NkeyKind.OPERATOR) for _ in range(3))}
 OWN, SIGNING, FOREIGN = SEEDS
-ACCOUNT, OTHER = (nkey.public_of_seed(nkey.create_seed(nkey.Kind.ACCOUNT)) for _ in range(2))
+ACCOUNT, OTHER = (nkey.public_of_seed(nkey.create_seed(nkey.NkeyKind.ACCOUNT)) for _ in range(2))
 
 
 def jwt(at: int, signer: str = OWN, account: str = ACCOUNT, expires: int | None = None, **more: object) -> Jwt:

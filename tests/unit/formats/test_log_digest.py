@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from symphony_doctor.formats.logs import messages
 from symphony_doctor.formats.logs.digest import MAX_TEXT, LogDigest
 from symphony_doctor.formats.logs.history import history_lines
-from symphony_doctor.formats.logs.lines import Clock
+from symphony_doctor.formats.logs.lines import LogClock
 from symphony_doctor.model.log import NEW_META_GROUP, Log, LogEvent, LogKind
 from symphony_doctor.model.overview import MomentKind
 
@@ -28,7 +28,7 @@ def stamped(second: int, message: str) -> str:
 def digest(text: str | bytes, *, block: int = 65536, mixed: bool = True) -> tuple[Log, ...]:
     data = text.encode() if isinstance(text, str) else text
     reading = LogDigest("nats.log", lambda shown: shown.replace("hunter2", "secret:00000000"), mixed=mixed)
-    reading.begin("nats.log", 0, Clock(UTC))
+    reading.begin("nats.log", 0, LogClock(UTC))
     for at in range(0, len(data), block):
         reading.feed(data[at : at + block])
     return reading.result(truncated=False)
@@ -173,7 +173,7 @@ def _without_lookback(logs: tuple[Log, ...]) -> list[tuple[object, ...]]:
 def test_every_byte_is_handed_over_once(block: int) -> None:
     text = "".join(stamped(at, WAIT) for at in range(50)).encode()
     reading = LogDigest("nats.log", str)
-    reading.begin("nats.log", 0, Clock(UTC))
+    reading.begin("nats.log", 0, LogClock(UTC))
     handed: Iterable[bytes] = (text[at : at + block] for at in range(0, len(text), block))
     for each in handed:
         reading.feed(each)
@@ -276,7 +276,7 @@ def test_as_many_streams_as_there_are_take_little_memory() -> None:
 
 
 def test_a_new_message_needs_only_its_row(monkeypatch: pytest.MonkeyPatch) -> None:
-    table = (*messages.MESSAGES, messages.Message("slow-disk", ("Slow disk",), r"Slow disk: (\S+)"))
+    table = (*messages.MESSAGES, messages.MessageRule("slow-disk", ("Slow disk",), r"Slow disk: (\S+)"))
     monkeypatch.setattr(messages, "MESSAGES", table)
     monkeypatch.setattr(messages, "_FRAGMENTS", messages.fragments_of(table))
     monkeypatch.setattr(messages, "_rows", messages._rows.__wrapped__)

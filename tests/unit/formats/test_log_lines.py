@@ -10,11 +10,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from symphony_doctor.formats.logs.lines import MAX_LINE, Clock, read_line
-from symphony_doctor.formats.logs.messages import LineKind, Statement, finder, read_message, route_marks
+from symphony_doctor.formats.logs.lines import MAX_LINE, LogClock, read_line
+from symphony_doctor.formats.logs.messages import LineKind, Statement, finder, read_message, route_statements
 from symphony_doctor.model.log import LogKind
 
-UTC_CLOCK = Clock(UTC, datetime(2026, 11, 25, 23, 0, tzinfo=UTC).timestamp())
+UTC_CLOCK = LogClock(UTC, datetime(2026, 11, 25, 23, 0, tzinfo=UTC).timestamp())
 AT = datetime(2026, 11, 25, 22, 23, 14, tzinfo=UTC).timestamp()
 KEY = "A" + "B" * 55
 
@@ -100,7 +100,7 @@ def test_a_journal_message_may_be_no_string(message: object, text: str) -> None:
 
 
 def test_a_time_without_year_is_the_last_such_time_before_the_file_was_written() -> None:
-    january = Clock(UTC, datetime(2027, 1, 2, tzinfo=UTC).timestamp())
+    january = LogClock(UTC, datetime(2027, 1, 2, tzinfo=UTC).timestamp())
     assert read_line(b"Dec 31 10:00:00 node1 symphony[7]: x", january).at == (
         datetime(2026, 12, 31, 10, tzinfo=UTC).timestamp()
     )
@@ -108,12 +108,12 @@ def test_a_time_without_year_is_the_last_such_time_before_the_file_was_written()
 
 @pytest.mark.parametrize("written", [datetime(2028, 3, 1, tzinfo=UTC), datetime(2029, 1, 2, tzinfo=UTC)])
 def test_a_leap_day_without_year_has_a_time(written: datetime) -> None:
-    line = read_line(b"Feb 29 10:00:00 node1 symphony[7]: x", Clock(UTC, written.timestamp()))
+    line = read_line(b"Feb 29 10:00:00 node1 symphony[7]: x", LogClock(UTC, written.timestamp()))
     assert line.at == datetime(2028, 2, 29, 10, tzinfo=UTC).timestamp()
 
 
 def test_a_time_without_zone_is_of_the_zone_that_is_told() -> None:
-    east = Clock(timezone(timedelta(hours=2)))
+    east = LogClock(timezone(timedelta(hours=2)))
     assert read_line(b"[1] 2026/11/26 00:23:14 [INF] x", east).at == AT
 
 
@@ -130,7 +130,7 @@ def test_a_zone_that_is_none_is_left_out() -> None:
 def test_any_bytes_are_a_line(raw: bytes) -> None:
     line = read_line(raw, UTC_CLOCK)
     read_message(line.message)
-    list(route_marks(raw))
+    list(route_statements(raw))
 
 
 @given(st.text(max_size=300))
@@ -233,7 +233,7 @@ def test_routes_made_and_closed() -> None:
         b"[1] 2026/11/25 22:23:14 [INF] 127.0.0.1:6222 - rid:8 - Route connection created\n"
         b"[1] 2026/11/25 22:23:15 [INF] 127.0.0.1:6222 - rid:8 - Router connection closed: Client Closed\n"
     )
-    assert [statement for _, statement in route_marks(log)] == [
+    assert [statement for _, statement in route_statements(log)] == [
         Statement(LineKind.ROUTE_MADE, "8"),
         Statement(LineKind.ROUTE_CLOSED, "8"),
     ]

@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from symphony_doctor.formats.logs.digest import LogDigest
-from symphony_doctor.formats.logs.lines import Clock, read_line
+from symphony_doctor.formats.logs.lines import LogClock, read_line
 from symphony_doctor.formats.logs.wrappers import unwrap
 from symphony_doctor.model.log import Log
 
@@ -54,7 +54,7 @@ LINES = [
 
 def digest(lines: list[str]) -> Log:
     reading = LogDigest("log", lambda text: text, mixed=False)
-    reading.begin("log", 0, Clock(UTC, 1795645400.0))
+    reading.begin("log", 0, LogClock(UTC, 1795645400.0))
     reading.feed("".join(f"{line}\n" for line in lines).encode())
     return reading.result(truncated=False)[0]
 
@@ -76,7 +76,7 @@ def test_no_part_of_the_wrapper_reaches_the_digest(logger: Callable[[str, str], 
 def test_a_message_comes_back_as_the_server_wrote_it(
     logger: Callable[[str, str], str], level: str, message: str
 ) -> None:
-    assert read_line(logger(level, message).encode(), Clock(UTC)).message == f"[{TAGS[level]}] {message}"
+    assert read_line(logger(level, message).encode(), LogClock(UTC)).message == f"[{TAGS[level]}] {message}"
 
 
 @pytest.mark.parametrize(

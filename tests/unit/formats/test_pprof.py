@@ -6,7 +6,7 @@ import pytest
 
 from symphony_doctor.bundles.files import BundleFile
 from symphony_doctor.bundles.write import clean
-from symphony_doctor.formats.nats.nkey import Kind, create_seed
+from symphony_doctor.formats.nats.nkey import NkeyKind, create_seed
 from symphony_doctor.formats.pprof import texts_of
 from symphony_doctor.workflows.diagnose import new_secrets
 
@@ -28,6 +28,6 @@ def test_anything_else_is_searched_as_it_is(data: bytes) -> None:
 
 def test_a_profile_with_a_secret_is_left_out() -> None:
     harmless = BundleFile("profiles/a/cpu.pprof", profile(b"stream", b"ORDERS"))
-    leaking = BundleFile("profiles/b/cpu.pprof", profile(b"stream", create_seed(Kind.USER).encode(), b"consumer"))
+    leaking = BundleFile("profiles/b/cpu.pprof", profile(b"stream", create_seed(NkeyKind.USER).encode(), b"consumer"))
     kept, left_out = clean([harmless, leaking], new_secrets())
     assert (kept, [each.name for each in left_out]) == ([harmless], [leaking.name])

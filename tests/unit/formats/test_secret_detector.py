@@ -16,7 +16,7 @@ from symphony_doctor.bundles.files import BundleFile
 from symphony_doctor.bundles.manifest import MANIFEST, Manifest, entry_of, read_manifest, to_json
 from symphony_doctor.bundles.write import pack
 from symphony_doctor.cli.main import cli
-from symphony_doctor.formats.nats.nkey import Kind, encode_seed, public_of_seed
+from symphony_doctor.formats.nats.nkey import NkeyKind, encode_seed, public_of_seed
 from symphony_doctor.formats.secrets import detector as secret_detector
 from symphony_doctor.formats.secrets import find as secret_values
 from symphony_doctor.formats.secrets.detector import Suspicion, detect
@@ -29,7 +29,7 @@ SECRETS = [
 ]
 HARMLESS = (FOLDER / "harmless.txt").read_text("utf-8").splitlines()
 BUNDLES = sorted((Path(__file__).parents[3] / "fixtures" / "bundles").glob("*.tar.gz"))
-SEED = encode_seed(Kind.OPERATOR, bytes(range(32)))
+SEED = encode_seed(NkeyKind.OPERATOR, bytes(range(32)))
 
 CANNOT_KNOW = (
     # a secret that is a word, after a space or a colon, as in a sentence

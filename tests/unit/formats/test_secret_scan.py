@@ -7,11 +7,11 @@ from urllib.parse import quote
 
 import pytest
 
-from symphony_doctor.formats.nats.nkey import Kind, create_seed, public_of_seed
+from symphony_doctor.formats.nats.nkey import NkeyKind, create_seed, public_of_seed
 from symphony_doctor.lab.identity import create_identity
 from tests.support.secret_scan import scan
 
-SEED = create_seed(Kind.OPERATOR)
+SEED = create_seed(NkeyKind.OPERATOR)
 PEM = "-----BEGIN PRIVATE KEY-----\nMC4CAQAwBQYDK2VwBCIEIA\n-----END PRIVATE KEY-----"
 
 

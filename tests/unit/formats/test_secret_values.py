@@ -10,7 +10,7 @@ from collections.abc import Callable
 import pytest
 
 from symphony_doctor.formats.nats import jwt_make, nkey
-from symphony_doctor.formats.nats.nkey import Kind
+from symphony_doctor.formats.nats.nkey import NkeyKind
 from symphony_doctor.formats.secrets.find import (
     SecretKind,
     SecretSpan,
@@ -76,7 +76,7 @@ def test_a_bearer_is_told_from_a_word_by_a_digit_or_by_its_length() -> None:
 
 
 def test_one_secret_in_base64_is_found_among_many_keys_and_words() -> None:
-    keys = [nkey.public_of_seed(nkey.create_seed(Kind.ACCOUNT)) for _ in range(30)]
+    keys = [nkey.public_of_seed(nkey.create_seed(NkeyKind.ACCOUNT)) for _ in range(30)]
     words = [base64.b64encode(f"nothing but words in number {number}".encode()).decode() for number in range(30)]
     secret = base64.b64encode(b"the password=hunter2!x of somebody").decode().rstrip("=")
     assert texts("\n".join([*keys[:15], *words, secret, *keys[15:]])) == [secret]
@@ -92,8 +92,8 @@ def test_base64_is_decoded_to_its_last_character_and_only_if_it_is_text() -> Non
 
 
 def test_the_jwt_of_an_operator_or_account_is_public() -> None:
-    operator = nkey.create_seed(Kind.OPERATOR)
-    claims = jwt_make.account_claims(nkey.public_of_seed(nkey.create_seed(Kind.ACCOUNT)), "A")
+    operator = nkey.create_seed(NkeyKind.OPERATOR)
+    claims = jwt_make.account_claims(nkey.public_of_seed(nkey.create_seed(NkeyKind.ACCOUNT)), "A")
     account = jwt_make.encode(claims, operator, issued_at=1_700_000_000)
     assert is_public(account)
     assert is_public(nkey.public_of_seed(operator))
@@ -156,7 +156,7 @@ def test_whether_a_whole_value_is_masked(names: tuple[str, ...], value: str, sec
 
 
 def _alone() -> list[str]:
-    seed = nkey.create_seed(Kind.USER)
+    seed = nkey.create_seed(NkeyKind.USER)
     claims = {"sub": nkey.public_of_seed(seed), "nats": {"type": "user", "version": 2}}
     user = jwt_make.encode(claims, seed, issued_at=1)
     pem = "-----BEGIN PRIVATE KEY-----\nMC4CAQAwBQYDK2VwBCIEIA==\n-----END PRIVATE KEY-----"
@@ -173,10 +173,10 @@ def test_what_is_a_secret_without_a_name_may_stand_alone(spelt: Callable[[str], 
 
 
 def test_names_keys_and_short_jwts_do_not() -> None:
-    public = nkey.public_of_seed(nkey.create_seed(Kind.ACCOUNT))
+    public = nkey.public_of_seed(nkey.create_seed(NkeyKind.ACCOUNT))
     assert not may_stand_alone(f'"password": "hunter22", "jwt": "eyJ0… (account {public})", "a": "\\u2026"')
 
 
 def test_the_letters_of_a_public_key_hide_no_name_beside_it() -> None:
-    public = nkey.public_of_seed(nkey.create_seed(Kind.ACCOUNT))
+    public = nkey.public_of_seed(nkey.create_seed(NkeyKind.ACCOUNT))
     assert texts(f"{public}: password=hunter22 {public} token=abc1x") == ["hunter22", "abc1x"]

@@ -9,7 +9,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from symphony_doctor.formats.nats.cluster_info import replica_count
-from symphony_doctor.formats.nats.health import MAX_WORDS, complaints
+from symphony_doctor.formats.nats.health import MAX_COMPLAINTS, complaints
 
 
 def masked(_secret: str) -> str:
@@ -72,5 +72,5 @@ def test_no_secret_is_shown() -> None:
 )
 def test_any_document_gives_a_few_short_lines(document: object) -> None:
     found = complaints(json.dumps(document).encode(), masked)
-    assert len(found) <= MAX_WORDS
+    assert len(found) <= MAX_COMPLAINTS
     assert all("\n" not in line for line in found)

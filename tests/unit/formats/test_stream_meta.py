@@ -9,9 +9,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from symphony_doctor.formats.nats.nkey import Kind, encode_seed
+from symphony_doctor.formats.nats.nkey import NkeyKind, encode_seed
 from symphony_doctor.formats.nats.stream_meta import EncryptedMetaError, canonical, parse
-from symphony_doctor.formats.position import FormatError, Position
+from symphony_doctor.formats.position import FilePosition, FormatError
 from symphony_doctor.model.jetstream import OWN_NAME, StreamConfig
 
 FILE = "meta.inf"
@@ -124,7 +124,7 @@ def test_encrypted() -> None:
     sealed = b"\x8f\xff" + os.urandom(500).replace(b"\0", b"\1")
     with pytest.raises(EncryptedMetaError) as raised:
         read(sealed, FILE)
-    assert raised.value.position == Position(FILE, 1, 1)
+    assert raised.value.position == FilePosition(FILE, 1, 1)
     with pytest.raises(FormatError, match="UTF-8"):
         read(b"\xff" * 20 + bytes(100), FILE)
 
@@ -150,7 +150,7 @@ def test_any_bytes_are_a_meta_or_a_format_error(raw: bytes) -> None:
 
 def test_what_people_wrote_is_masked() -> None:
     """Description and metadata are free text, of tenants as well; fields of newer servers are not known yet."""
-    seed = encode_seed(Kind.USER, bytes(32))  # one by chance may have the letters of a password's name
+    seed = encode_seed(NkeyKind.USER, bytes(32))  # one by chance may have the letters of a password's name
     written = {
         "description": f"for {seed}",
         "metadata": {"password": "hunter22", "note": "plain", seed: "x"},

@@ -13,9 +13,9 @@ from hypothesis import strategies as st
 
 from symphony_doctor.formats.nats import jwt_make, nkey
 from symphony_doctor.formats.nats.jwt import decode
-from symphony_doctor.formats.nats.nkey import Kind
-from symphony_doctor.formats.position import FormatError, Position
-from symphony_doctor.formats.symphony_config import Setting, SymphonyConfig, parse
+from symphony_doctor.formats.nats.nkey import NkeyKind
+from symphony_doctor.formats.position import FilePosition, FormatError
+from symphony_doctor.formats.symphony_config import ParsedSetting, ParsedSymphonyConfig, parse
 from symphony_doctor.secrets.redaction import Secrets
 
 FILE = "symphony.config"
@@ -32,9 +32,9 @@ class Identity:
     """What one run of the wizard makes."""
 
     def __init__(self) -> None:
-        self.operator_seed = nkey.create_seed(Kind.OPERATOR)
-        self.account_seed = nkey.create_seed(Kind.ACCOUNT)
-        self.user_seed = nkey.create_seed(Kind.USER)
+        self.operator_seed = nkey.create_seed(NkeyKind.OPERATOR)
+        self.account_seed = nkey.create_seed(NkeyKind.ACCOUNT)
+        self.user_seed = nkey.create_seed(NkeyKind.USER)
         self.operator = nkey.public_of_seed(self.operator_seed)
         self.account = nkey.public_of_seed(self.account_seed)
         self.user = nkey.public_of_seed(self.user_seed)
@@ -44,12 +44,12 @@ class Identity:
         self.user_jwt = make(jwt_make.user_claims(self.user, "app"), self.account_seed, issued_at=NOW)
 
 
-def read(value: object, secrets: Secrets | None = None) -> SymphonyConfig:
+def read(value: object, secrets: Secrets | None = None) -> ParsedSymphonyConfig:
     run = secrets or Secrets(os.urandom(32))
     return parse(json.dumps(value, indent=2).encode(), FILE, run.fingerprint)
 
 
-def only(value: object) -> Setting:
+def only(value: object) -> ParsedSetting:
     (setting,) = read(value).settings
     return setting
 
@@ -108,7 +108,7 @@ def test_errors_have_a_place(raw: bytes, line: int, column: int, expected: str, 
     with pytest.raises(FormatError) as raised:
         parse(raw, FILE, str)
     error = raised.value
-    assert error.position == Position(FILE, line, column)
+    assert error.position == FilePosition(FILE, line, column)
     assert error.expected.startswith(expected)
     assert error.found == found
 
@@ -274,7 +274,7 @@ def test_what_is_no_secret_stays(key: str, value: Any) -> None:
 
 def test_a_secret_that_is_a_key_is_masked_in_the_path() -> None:
     secrets = Secrets(os.urandom(32))
-    seed = nkey.create_seed(Kind.USER)
+    seed = nkey.create_seed(NkeyKind.USER)
     config = read({seed: {"a": 1}}, secrets)
     assert config.settings[0].path == (secrets.fingerprint(seed), "a")
     assert seed not in repr(config)
@@ -287,7 +287,7 @@ def test_equal_secrets_have_equal_fingerprints_and_others_not() -> None:
 
 
 def test_errors_hold_nothing_of_the_text() -> None:
-    seed = nkey.create_seed(Kind.OPERATOR)
+    seed = nkey.create_seed(NkeyKind.OPERATOR)
     for text in (f'{{"seed": {seed}}}', f'{{"seed": "{seed}', f'{{"seed": "{seed}"\n"x"', f"{seed}"):
         with pytest.raises(FormatError) as raised:
             parse(text.encode(), FILE, str)
@@ -306,7 +306,7 @@ json_values = st.recursive(
 )
 
 
-def unflatten(config: SymphonyConfig) -> dict[tuple[str, ...], str]:
+def unflatten(config: ParsedSymphonyConfig) -> dict[tuple[str, ...], str]:
     return {setting.path: setting.display for setting in config.settings if not setting.secret}
 
 

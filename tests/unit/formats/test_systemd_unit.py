@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from symphony_doctor.formats.services.interpolation import variables_of
-from symphony_doctor.formats.services.systemd_unit import command_of, parse, specified, split, unit_in_cgroup
+from symphony_doctor.formats.services.systemd_unit import command_of, parse, replace_specifiers, split, unit_in_cgroup
 
 UNIT = """\
 # Symphony
@@ -49,7 +49,7 @@ def test_words() -> None:
     assert split("it's") == ["it's"]
     assert command_of("-@/bin/x y") == ["/bin/x", "y"]
     assert command_of("") == []
-    assert specified("/srv/%i/%%/%q", {"i": "n1", "%": "%"}) == "/srv/n1/%/%q"
+    assert replace_specifiers("/srv/%i/%%/%q", {"i": "n1", "%": "%"}) == "/srv/n1/%/%q"
 
 
 def test_lines_that_are_none() -> None:

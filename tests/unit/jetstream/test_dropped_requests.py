@@ -9,19 +9,19 @@ from datetime import UTC, datetime
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.backup.restore.plan import Selection
+from symphony_doctor.backup.restore.plan import RestoreSelection
 from symphony_doctor.backup.stream_copy import save_stream
 from symphony_doctor.changes.access import RepairAccess, temporary_user
-from symphony_doctor.formats.backup_manifest import MANIFEST, Manifest, SavedAccount
+from symphony_doctor.formats.backup_manifest import MANIFEST, BackupManifest, SavedAccount
 from symphony_doctor.formats.nats import nkey
 from symphony_doctor.jetstream import login, snapshots
-from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.jetstream.client import JetStreamClient
 from symphony_doctor.jetstream.errors import RequestFailed
 from symphony_doctor.jetstream.scaling import scale
 from symphony_doctor.model.action import Access
 from symphony_doctor.model.cluster import HeldStream
 from symphony_doctor.model.finding import Finding, Remedy, Severity, Subject
-from symphony_doctor.model.plan import Verdict
+from symphony_doctor.model.plan import StepVerdict
 from symphony_doctor.model.report import ReportedFinding
 from symphony_doctor.repairs.actions.streams import set_replicas
 from symphony_doctor.repairs.executor import Executor
@@ -41,7 +41,10 @@ LOSSES = ("request", "response", "all later requests")
 
 class ChangeSession(FakeSession):
     access = RepairAccess(
-        {key: temporary_user(Access(key, ("a",)), nkey.create_seed(nkey.Kind.ACCOUNT), NOW) for key in (SYSTEM, USER)},
+        {
+            key: temporary_user(Access(key, ("a",)), nkey.create_seed(nkey.NkeyKind.ACCOUNT), NOW)
+            for key in (SYSTEM, USER)
+        },
         {},
     )
 
@@ -126,10 +129,10 @@ def test_a_scaling(for_every_request, version, settings, loss):
         servers.create(SAVED, **settings)
         begin()
         outcome = await fix(servers, folder)
-        if outcome.verdict is not Verdict.FIXED:
+        if outcome.verdict is not StepVerdict.FIXED:
             assert loss == LOSSES[2], outcome.words
             servers.lost = ()
-            await scale(JetStream(servers), NAME, 3)
+            await scale(JetStreamClient(servers), NAME, 3)
         assert_whole(servers.stream, SAVED + servers.acknowledged, settings)
 
     for_every_request(scenario, loss, version)
@@ -137,12 +140,12 @@ def test_a_scaling(for_every_request, version, settings, loss):
 
 async def backup_of(servers, folder):
     servers.create(SAVED, num_replicas=3)
-    saved = await save_stream(JetStream(servers), USER, NAME, folder, "stream")
+    saved = await save_stream(JetStreamClient(servers), USER, NAME, folder, "stream")
     at = datetime.now(UTC)
     identity = {"operators": (OPERATOR,), "system_account": SYSTEM, "accounts": (SavedAccount(USER, "alice"),)}
     servers.stream = None
     await asyncio.sleep(60)
-    return Backup(folder, Manifest(started_at=at, finished_at=at, streams=(saved,), **identity))
+    return Backup(folder, BackupManifest(started_at=at, finished_at=at, streams=(saved,), **identity))
 
 
 def replaced_messages(journal):
@@ -162,7 +165,7 @@ def test_a_restore(for_every_request, case, loss):
     async def scenario(servers, begin, folder):
         backup = await backup_of(servers, folder / "backup")
         session = ChangeSession(folder / "journal")
-        selection = Selection(confirmed=frozenset([NAME] if existing else ()))
+        selection = RestoreSelection(confirmed=frozenset([NAME] if existing else ()))
         if existing:
             servers.create(existing, num_replicas=3)
         begin()
@@ -207,7 +210,7 @@ def test_a_restore_repeats_no_upload_that_a_server_could_not_write(monkeypatch, 
         backup = await backup_of(servers, tmp_path / "backup")
         servers.create(["old1", "old2"], num_replicas=3)
         servers.upload_errors = [reason]
-        return await restore(backup, Selection(confirmed=frozenset([NAME])), ChangeSession(tmp_path / "journal"))
+        return await restore(backup, RestoreSelection(confirmed=frozenset([NAME])), ChangeSession(tmp_path / "journal"))
 
     assert virtual_time.run(scenario()) == (0 if is_repeated else 1)
     assert_whole(servers.stream, SAVED if is_repeated else ["old1", "old2"], {})
@@ -216,7 +219,7 @@ def test_a_restore_repeats_no_upload_that_a_server_could_not_write(monkeypatch, 
 @upload_errors
 def test_an_undo_repeats_no_upload_that_a_server_could_not_write(tmp_path, reason, is_repeated):
     servers = FakeServers()
-    client = JetStream(servers)
+    client = JetStreamClient(servers)
 
     async def scenario():
         servers.create(SAVED, num_replicas=3)

@@ -5,7 +5,7 @@ from itertools import pairwise
 
 import pytest
 
-from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.jetstream.client import JetStreamClient
 from symphony_doctor.jetstream.concurrency import first_election
 from symphony_doctor.jetstream.scaling import scale
 from tests.support import virtual_time
@@ -34,7 +34,7 @@ def test_accounts_take_turns_on_older_servers(version, overlaps):
     async def scenario():
         events = []
         accounts = [Account(version, events) for _ in range(3)]
-        await asyncio.gather(*(scale(JetStream(each), NAME, 3) for each in accounts))
+        await asyncio.gather(*(scale(JetStreamClient(each), NAME, 3) for each in accounts))
         assert [len(each.stream.members) for each in accounts] == [3, 3, 3]
         assert (("begins", "begins") in pairwise(events)) == overlaps
 
@@ -45,7 +45,7 @@ def test_a_setting_that_changes_before_the_turn_is_kept():
     async def scenario():
         account = Account("2.12.8", [])
         async with first_election():
-            scaling = asyncio.create_task(scale(JetStream(account), NAME, 3))
+            scaling = asyncio.create_task(scale(JetStreamClient(account), NAME, 3))
             await asyncio.sleep(0.1)
             assert account.events == []
             account.stream.config["max_msgs"] = 7
@@ -76,7 +76,7 @@ def test_a_consumer_that_is_created_before_the_turn_keeps_its_position():
     async def scenario():
         account = Account("2.12.8", [])
         async with first_election():
-            scaling = asyncio.create_task(scale(JetStream(account), NAME, 3))
+            scaling = asyncio.create_task(scale(JetStreamClient(account), NAME, 3))
             await asyncio.sleep(0.1)
             account.stream.consumers["new"] = [{"durable_name": "new", "num_replicas": 0}, 1]
         await scaling

@@ -5,12 +5,12 @@ import json
 
 import pytest
 
-from symphony_doctor.formats.nats.api_responses import Page
-from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.formats.nats.api_responses import ListPage
+from symphony_doctor.jetstream.client import JetStreamClient
 from symphony_doctor.jetstream.errors import Code, RequestFailed, RequestUncertain
 from symphony_doctor.jetstream.leadership import move_leader
 from symphony_doctor.jetstream.resolvers import look_up
-from symphony_doctor.jetstream.snapshots import Head, upload
+from symphony_doctor.jetstream.snapshots import SnapshotHeader, upload
 from symphony_doctor.model.action import RepairFailed, RepairUncertain
 from symphony_doctor.repairs.action_requests import ActionRequests
 from tests.support.fake_jetstream import CONFIG, NAME, FakeServers, refusal
@@ -24,7 +24,7 @@ def scripted(*responses):
     servers = FakeServers()
     left = iter(responses)
     servers.respond = lambda *_: next(left, LOST)
-    return JetStream(servers)
+    return JetStreamClient(servers)
 
 
 def test_a_read_outlasts_a_loss_and_an_election():
@@ -58,12 +58,12 @@ def test_a_deletion_is_not_repeated_on_a_stream_that_a_client_has_created_again(
 
     async def scenario():
         servers.create(["old"])
-        seen = await JetStream(servers).stream(NAME)
+        seen = await JetStreamClient(servers).stream(NAME)
         servers.lost = {1}
         servers.acts = True
         servers.declares = True
         servers.writes = True
-        await JetStream(servers).delete_stream(NAME, seen)
+        await JetStreamClient(servers).delete_stream(NAME, seen)
 
     with pytest.raises(RequestUncertain):
         run(scenario())
@@ -73,14 +73,14 @@ def test_a_deletion_is_not_repeated_on_a_stream_that_a_client_has_created_again(
 def test_an_error_that_is_not_json_gives_its_reason():
     client = scripted([{"deliver_subject": "upload"}], [b"-ERR 'storage failure during restore'"])
     with pytest.raises(RequestFailed, match=r"^cannot restore stream ORDERS: storage failure during restore$"):
-        run(upload(client, Head(CONFIG, {}), io.BytesIO(b"x")))
+        run(upload(client, SnapshotHeader(CONFIG, {}), io.BytesIO(b"x")))
 
 
 def test_a_page_with_a_missing_item_does_not_shift_the_next():
     servers = FakeServers()
     pages = {0: {"streams": ["a"], "missing": ["b"]}, 2: {"streams": ["c"]}}
     servers.respond = lambda _, body: [{"total": 3, "limit": 2, **pages[json.loads(body)["offset"]]}]
-    assert run(JetStream(servers).pages("s", Page[str])) == (["a", "c"], ["b"])
+    assert run(JetStreamClient(servers).pages("s", ListPage[str])) == (["a", "c"], ["b"])
 
 
 def test_resolvers_that_respond_twice_do_not_stand_in_for_a_third():
@@ -95,7 +95,7 @@ def test_a_leader_steps_down_once_although_the_response_is_lost():
         servers.create(num_replicas=3)
         servers.lost = {1}
         servers.acts = True
-        return await move_leader(JetStream(servers), NAME, away_from="node1")
+        return await move_leader(JetStreamClient(servers), NAME, away_from="node1")
 
     assert run(scenario())
     assert sum("STEPDOWN" in each for each in servers.requests) == 1
@@ -117,6 +117,6 @@ def test_a_long_timeout_leaves_time_to_repeat_a_lost_request(work):
     async def scenario():
         servers.create(num_replicas=3)
         servers.lost = {0}
-        return await work(JetStream(servers, seconds=60))
+        return await work(JetStreamClient(servers, seconds=60))
 
     assert run(scenario())

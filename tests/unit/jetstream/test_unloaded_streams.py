@@ -2,13 +2,13 @@
 
 import pytest
 
-from symphony_doctor.jetstream.client import JetStream
+from symphony_doctor.jetstream.client import JetStreamClient
 from symphony_doctor.jetstream.errors import RequestFailed
 from symphony_doctor.jetstream.ledger import Ledger, Servers, take_record
 from symphony_doctor.jetstream.server_reports import StreamRecord
-from symphony_doctor.join.memory import carry_out
-from symphony_doctor.join.replicas import present
-from symphony_doctor.safety.ledger import Kind
+from symphony_doctor.join.memory import back_up_frozen_stream
+from symphony_doctor.join.replicas import existing_stream_names
+from symphony_doctor.safety.ledger import DifferenceKind
 from symphony_doctor.testing.parts import USER
 from tests.support.fake_jetstream import CONFIG, NAME, FakeServers
 from tests.support.virtual_time import run
@@ -25,12 +25,12 @@ class StillAssigned(FakeServers):
         return super().respond(subject, payload)
 
 
-@pytest.mark.parametrize(("kind", "expected"), [(FakeServers, []), (StillAssigned, [Kind.UNKNOWN])])
+@pytest.mark.parametrize(("kind", "expected"), [(FakeServers, []), (StillAssigned, [DifferenceKind.UNKNOWN])])
 def test_the_ledger_blames_a_client_only_if_the_assignment_is_gone(kind, expected):
     async def scenario():
         servers = kind()
         servers.create(["message"])
-        client = JetStream(servers)
+        client = JetStreamClient(servers)
         record = await take_record(client, USER, [NAME])
         servers.stream = None
         return await Ledger(client, Servers(client, 3), allows_deletion=True).verify(record, {})
@@ -39,11 +39,11 @@ def test_the_ledger_blames_a_client_only_if_the_assignment_is_gone(kind, expecte
 
 
 def test_a_join_skips_only_a_deleted_stream(tmp_path):
-    assert run(present(JetStream(FakeServers()), [ORDERS])) == []
+    assert run(existing_stream_names(JetStreamClient(FakeServers()), [ORDERS])) == []
     with pytest.raises(RequestFailed, match="has not loaded"):
-        run(present(JetStream(StillAssigned()), [ORDERS]))
+        run(existing_stream_names(JetStreamClient(StillAssigned()), [ORDERS]))
     with pytest.raises(RequestFailed, match="has not loaded"):
-        run(carry_out(JetStream(StillAssigned()), ORDERS, tmp_path / "backup"))
+        run(back_up_frozen_stream(JetStreamClient(StillAssigned()), ORDERS, tmp_path / "backup"))
 
 
 def test_a_server_that_returns_an_error_has_not_listed_its_streams():
@@ -52,4 +52,4 @@ def test_a_server_that_returns_an_error_has_not_listed_its_streams():
         {"server": {"name": "node1", "id": "1"}, "data": {"id": USER}},
         {"server": {"name": "node2", "id": "2"}, "error": {"code": 500, "description": "jetstream not enabled"}},
     ]
-    assert run(Servers(JetStream(servers), 2).streams(USER)) == {"node1": ()}
+    assert run(Servers(JetStreamClient(servers), 2).streams(USER)) == {"node1": ()}

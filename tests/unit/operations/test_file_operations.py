@@ -24,7 +24,7 @@ from symphony_doctor.model.command import paste_lines, shell_line
 from symphony_doctor.model.evidence import NOT_ASKED
 from symphony_doctor.model.steps import (
     AnyStep,
-    Aside,
+    BackupLocation,
     ChangeOwner,
     CopyConfiguration,
     CopyFiles,
@@ -34,15 +34,15 @@ from symphony_doctor.model.steps import (
     MoveTorn,
 )
 from symphony_doctor.operations import copy_marker, files
-from symphony_doctor.operations.copy_marker import Marker
+from symphony_doctor.operations.copy_marker import CopyMarker
 from symphony_doctor.operations.places import locate
 from symphony_doctor.operations.shell import NodeFailed, NodeShell
 from symphony_doctor.repairs.actions._procedure_preflight import require_feasible
 from symphony_doctor.repairs.actions._procedure_steps import execute_step
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.steps import file_commands, fixed_directories, manual_changes
-from symphony_doctor.steps.file_commands import FileCommand, Words
-from symphony_doctor.steps.render import Renderer
+from symphony_doctor.steps.file_commands import CommandArguments, FileCommand
+from symphony_doctor.steps.render import RemedyRenderer
 from symphony_doctor.testing import healthy
 from tests.support.shell_tools import TOOLS, install_tools
 
@@ -70,7 +70,7 @@ class Hosts:
             )
             for node in healthy().nodes
         ]
-        self.renderer = Renderer(replace(healthy(), nodes=tuple(nodes), observed_at=0.0))
+        self.renderer = RemedyRenderer(replace(healthy(), nodes=tuple(nodes), observed_at=0.0))
         self.reset()
 
     def reset(self) -> None:
@@ -126,10 +126,10 @@ BOTH_WAYS = pytest.mark.parametrize("apply", [Hosts.execute, Hosts.paste])
 
 STEPS = {
     "make": MakeDirectory("new/directory", node="node1"),
-    "aside": MoveAside("storage/jetstream", Aside("storage/storage", "/jetstream"), node="node1"),
+    "aside": MoveAside("storage/jetstream", BackupLocation("storage/storage", "/jetstream"), node="node1"),
     "move": Move("storage/jetstream", "disk/jetstream", node="node1"),
-    "torn": MoveTorn("storage", (STREAM, "absent/log"), Aside("storage"), node="node1"),
-    "backup": CopyFiles("storage", "node1", Aside("storage"), node="node1"),
+    "torn": MoveTorn("storage", (STREAM, "absent/log"), BackupLocation("storage"), node="node1"),
+    "backup": CopyFiles("storage", "node1", BackupLocation("storage"), node="node1"),
     "store": CopyFiles("storage/jetstream", "node2", "storage/jetstream", node="node1"),
     "stream": CopyFiles("storage", "node2", "storage", (STREAM,), node="node1"),
     "jwts": CopyFiles("accounts", "node2", "accounts", (".",), node="node1"),
@@ -140,7 +140,7 @@ STEPS = {
 def test_printed_and_executed_steps_are_the_same(hosts: Hosts, step: AnyStep, monkeypatch: pytest.MonkeyPatch) -> None:
     commands: list[FileCommand] = []
 
-    def record(printed: Words, executed: Words) -> FileCommand:
+    def record(printed: CommandArguments, executed: CommandArguments) -> FileCommand:
         commands.append(FileCommand(printed, executed))
         return commands[-1]
 
@@ -164,7 +164,7 @@ PRINTED_STEPS = STEPS | {
     "configuration": CopyConfiguration("node1", node="node2"),
     "owner": ChangeOwner("storage", USER, node="node1"),
     "owner like": manual_changes.change_owner_like("accounts", "storage/jetstream", "storage"),
-    "mount": manual_changes.copy_if_absent(Aside("/data"), "/data/jetstream"),
+    "mount": manual_changes.copy_if_absent(BackupLocation("/data"), "/data/jetstream"),
     "mark": manual_changes.remove_byte_order_mark("nats.config"),
     "marker": manual_changes.remove_file("storage/unfinished-copy"),
     "seeds": manual_changes.restrict_file("/opt/symphony/symphony.config", USER),
@@ -235,7 +235,7 @@ def test_a_link_under_the_name_of_a_backup_is_not_copied(hosts: Hosts, apply: An
     plant(hosts, f"node1/storage.before-{MARK}")
     for receiver in ("node1", "node2"):
         with pytest.raises(NodeFailed, match="is a symbolic link"):
-            apply(hosts, CopyFiles(Aside("storage"), receiver, "copy", node="node1"))
+            apply(hosts, CopyFiles(BackupLocation("storage"), receiver, "copy", node="node1"))
         assert not (hosts.root / receiver / "copy").exists()
 
 
@@ -264,14 +264,14 @@ OPERATIONS = {
     "move from": lambda shell, path: files.move(shell, f"{path}/secret", shell.path("moved")),
     "move to": lambda shell, path: files.move(shell, shell.path("accounts"), f"{path}/new"),
     "move content": lambda shell, path: files.move(shell, path, shell.path("moved")),
-    "aside": lambda shell, path: files.put_aside(shell, shell.path("accounts"), f"{path}/new"),
+    "aside": lambda shell, path: files.move_to_backup(shell, shell.path("accounts"), f"{path}/new"),
     "back": lambda shell, path: files.put_back(shell, f"{path}/secret", shell.path("accounts/A.jwt"), is_new=False),
     "copy": lambda shell, path: files.copy(shell, shell.path("accounts"), shell, f"{path}/new"),
     "members": lambda shell, path: files.copy(shell, shell.path("accounts"), shell, path, members=["."], kept="kept"),
     "new node": lambda shell, path: files.copy_for_new_node(
         shell, shell.path("accounts"), shell, f"{path}/a", without=[]
     ),
-    "marker": lambda shell, path: copy_marker.write(shell, Marker("node1", path, "", is_inherited=False)),
+    "marker": lambda shell, path: copy_marker.write(shell, CopyMarker("node1", path, "", is_inherited=False)),
 }
 
 
@@ -312,7 +312,7 @@ def test_a_join_follows_no_temporary_or_backup_name(hosts: Hosts, name: str) -> 
         partial(files.make_directories, shell, shell.path("new")),
         partial(files.write, shell, f"{accounts}/A.jwt", b"new", f"{kept}.jwt"),
         partial(files.write_directory, shell, accounts, {"A.jwt": b"new"}, kept),
-        partial(files.put_aside, shell, accounts, kept),
+        partial(files.move_to_backup, shell, accounts, kept),
         partial(files.copy_for_new_node, shell, shell.path("storage"), shell, accounts, without=[]),
         partial(files.put_back, shell, accounts, shell.path("before-join-1/secret"), is_new=False),
     ):
@@ -335,7 +335,7 @@ def test_a_link_in_place_of_the_marker_is_neither_read_nor_written(hosts: Hosts)
     path = hosts.root / "node1/storage/unfinished-copy"
     path.symlink_to(hosts.root / "outside")
     marker = asyncio.run(copy_marker.prepare(shell, shell.path("storage"), "/former"))
-    assert marker == Marker("node1", shell.path("storage"), "/former", is_inherited=True)
+    assert marker == CopyMarker("node1", shell.path("storage"), "/former", is_inherited=True)
     asyncio.run(copy_marker.write(shell, marker))
     assert (path.read_text(), (hosts.root / "outside").read_text()) == ("/former", str(hosts.root))
 
@@ -377,7 +377,7 @@ def test_the_printed_removal_of_a_byte_order_mark_keeps_the_old_file(hosts: Host
 def test_a_printed_copy_goes_only_to_a_disk_without_a_store(hosts: Hosts) -> None:
     hosts.write(f"node1/data.before-{MARK}/stream", "saved")
     for store in ("data/jetstream", "accounts"):
-        hosts.paste(replace(manual_changes.copy_if_absent(Aside("data"), store), node="node1"))
+        hosts.paste(replace(manual_changes.copy_if_absent(BackupLocation("data"), store), node="node1"))
     assert hosts.contents("node1/data") == {"jetstream/stream": "saved"}
     assert hosts.contents("node1/accounts") == {"A.jwt": "node1"}
 
@@ -484,7 +484,7 @@ def test_the_server_owns_the_new_parents_of_members(hosts: Hosts, kind: str, dir
 def test_a_printed_move_refuses_a_link(hosts: Hosts) -> None:
     (hosts.root / "node1/link").symlink_to("storage")
     with pytest.raises(NodeFailed, match="link is a symbolic link"):
-        hosts.paste(MoveAside("link", Aside("link"), node="node1"))
+        hosts.paste(MoveAside("link", BackupLocation("link"), node="node1"))
     assert (hosts.root / "node1/link").is_symlink()
 
 

@@ -8,13 +8,13 @@ from pathlib import Path
 
 from symphony_doctor.derivation.node_files import PlannedNode, plan_nodes, read_nodes
 from symphony_doctor.lab import layout
-from symphony_doctor.lab.identity import Identity, create_identity
+from symphony_doctor.lab.identity import LabIdentity, create_identity
 from symphony_doctor.lab.layout import NodeAddress
 from symphony_doctor.operations.shell import NodeShell
 from symphony_doctor.sources.node.directory import NodeDirectory
 
 
-def write(folder: Path, name: str, ports: int, identity: Identity, *, more: str = "") -> Path:
+def write(folder: Path, name: str, ports: int, identity: LabIdentity, *, more: str = "") -> Path:
     """Write a single instance with its ports in a row, and return its directory."""
     address = NodeAddress(name, ports, ports + 1, 0, ports + 2)
     layout.write_node(folder / name, address, (address,), identity)

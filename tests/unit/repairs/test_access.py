@@ -81,7 +81,7 @@ def test_the_seed_of_a_node_on_another_host_is_read_there(tmp_path: Path) -> Non
 
 
 def test_no_key_of_the_account_no_user(tmp_path: Path) -> None:
-    other = nkey.create_seed(nkey.Kind.ACCOUNT)
+    other = nkey.create_seed(nkey.NkeyKind.ACCOUNT)
     with pytest.raises(RepairRefused, match="Use --repair-creds FILE"):
         asyncio.run(
             log_in(

@@ -9,22 +9,22 @@ from pathlib import Path
 import pytest
 
 from symphony_doctor.changes.access import RepairAccess
-from symphony_doctor.changes.session import Change
-from symphony_doctor.model.action import RepairRefused, Step
+from symphony_doctor.changes.session import ConfirmedChange
+from symphony_doctor.model.action import ActionStep, RepairRefused
 from symphony_doctor.model.finding import Risk
 from symphony_doctor.repairs.actions.accounts import copy
 from symphony_doctor.repairs.step_io import StepIO
 from tests.support.sessions import FakeSession
 
 PARAMETERS = (("digest", sha256(b"copied").hexdigest()), ("account", "A"), ("trusted", "O"))
-STEP = Step(action=copy.name, parameters=PARAMETERS, title="", where="", changes=(), risk=Risk.SAFE)
+STEP = ActionStep(action=copy.name, parameters=PARAMETERS, title="", where="", changes=(), risk=Risk.SAFE)
 
 
 def undo(folder: Path, **contents: str | None) -> tuple[str, list[str]]:
     """Undo a copy over damaged files that have the ``contents`` now. Return the message, and their new content."""
     session = FakeSession(folder)
     record = session.journal.step("s-1", copy.name, "")
-    step_io = StepIO(None, Change(session), RepairAccess({}, {"node1": folder}), record)
+    step_io = StepIO(None, ConfirmedChange(session), RepairAccess({}, {"node1": folder}), record)
     for name, content in contents.items():
         if content is not None:
             (folder / name).write_text(content)

@@ -9,12 +9,12 @@ from msgspec.structs import replace
 
 from symphony_doctor.changes.access import RepairAccess
 from symphony_doctor.changes.repair_options import RepairOptions
-from symphony_doctor.changes.session import Change
+from symphony_doctor.changes.session import ConfirmedChange
 from symphony_doctor.engine.load import load_actions
 from symphony_doctor.engine.providers import BUILT_IN_ACTIONS
-from symphony_doctor.model.action import Action, Step
+from symphony_doctor.model.action import Action, ActionStep
 from symphony_doctor.model.finding import Finding, Remedy, Risk, Severity, Subject
-from symphony_doctor.model.plan import Outcome, Permit, Plan, PlannedStep, Verdict
+from symphony_doctor.model.plan import Permit, PlannedStep, RepairPlan, StepOutcome, StepVerdict
 from symphony_doctor.model.report import ReportedFinding
 from symphony_doctor.operations.shell import NodeShell
 from symphony_doctor.repairs.batching import batches
@@ -22,7 +22,7 @@ from symphony_doctor.repairs.executor import Executor
 from symphony_doctor.repairs.history import history
 from symphony_doctor.repairs.plan import steps_of
 from symphony_doctor.repairs.scaling_guard import ScalingGuard
-from symphony_doctor.safety.gate import Ground
+from symphony_doctor.safety.gate import RefusalKind
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.request import Request
 from symphony_doctor.testing import USER, healthy
@@ -32,9 +32,9 @@ from tests.support.sessions import NO_FINDINGS, FakeSession, carry_out, without
 
 NAME = "site.repair"
 REMEDY = Remedy("Repair it", (), action=NAME)
-STEP = Step(NAME, (("account", USER),), "Repair it", "", (), Risk.SAFE)
+STEP = ActionStep(NAME, (("account", USER),), "Repair it", "", (), Risk.SAFE)
 PLANNED = PlannedStep("p-1", "fault", "XX001", "", STEP)
-PLAN = Plan("p", (PLANNED,), ())
+PLAN = RepairPlan("p", (PLANNED,), ())
 RESTORE_IDENTITY = ("config.restore-identity", "config.restore-saved-identity")
 
 with_and_without = pytest.mark.parametrize("is_set", [True, False])
@@ -66,7 +66,9 @@ def actions_with(**properties):
 def executor_with(folder, cluster, report_after=NO_FINDINGS, **properties):
     """Return an executor whose stops are only recorded."""
     session = FakeSession(folder, (REPORT, cluster), lambda: (report_after, cluster))
-    change = SimpleNamespace(session=session, stop=AsyncMock(), net=Change(session).net)
+    change = SimpleNamespace(
+        session=session, stop=AsyncMock(), start_protection=ConfirmedChange(session).start_protection
+    )
     shells = {name: NodeShell(name, NodeDirectory(folder), {}, "true") for name in ("node1", "node2")}
     return Executor(change, actions_with(**properties), RepairAccess({}, {}, shells=shells), settle=0.0)
 
@@ -112,8 +114,8 @@ def test_the_plan_of_a_push_warns_about_exported_services(is_set):
 @with_and_without
 def test_an_edit_is_partial_if_another_edit_of_its_node_failed(is_set):
     edit = replace(PLANNED, step=replace(STEP, parameters=(("node", "node1"),), waits=True))
-    written = Outcome(edit, Verdict.WRITTEN, "")
-    failed = Outcome(replace(edit, id="p-2", finding="other"), Verdict.FAILED, "")
+    written = StepOutcome(edit, StepVerdict.WRITTEN, "")
+    failed = StepOutcome(replace(edit, id="p-2", finding="other"), StepVerdict.FAILED, "")
     assert partial_edits([written, failed], actions_with(edits_configuration=is_set)) == ([written] if is_set else [])
 
 
@@ -129,15 +131,15 @@ def test_an_action_that_reveals_faults_is_not_blamed_for_a_stream_that_appears(t
     report_after = report_of("new", Subject("stream", "ONLY_IN_THE_FORMER_STORE", USER))
     executor = executor_with(tmp_path, healthy(), report_after, reveals_faults=is_set)
     (outcome,) = asyncio.run(carry_out(executor, PLAN))
-    assert outcome.verdict is (Verdict.FIXED if is_set else Verdict.WORSE)
+    assert outcome.verdict is (StepVerdict.FIXED if is_set else StepVerdict.WORSE)
 
 
 @with_and_without
 def test_only_a_gated_stop_has_the_consent_to_lose_the_quorum(tmp_path, is_set):
     executor = executor_with(tmp_path, without(healthy(), "node3"), stops_are_gated=is_set)
     asyncio.run(carry_out(executor, PLAN))
-    _, consent = executor.change.stop.call_args.args
-    assert (Ground.QUORUM in consent.planned) is is_set
+    _, accepted_risks = executor.change.stop.call_args.args
+    assert (RefusalKind.QUORUM in accepted_risks.planned) is is_set
 
 
 @with_and_without

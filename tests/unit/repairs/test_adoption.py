@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from symphony_doctor.api import Refusal, RestorePoint, Running, Seen
-from symphony_doctor.changes.session import Change
+from symphony_doctor.changes.session import ConfirmedChange
 from symphony_doctor.model.action import RepairFailed, RepairRefused
 from symphony_doctor.operations.shell import NodeShell
 from symphony_doctor.repairs.actions.kept_streams import adopt, compare, restore
@@ -67,7 +67,7 @@ def repair(tree, *, temporary_keys=True):
     session = FakeSession(tree.root / "journal", look(), look, shells=shells)
     session.request = Request(places)
     session.options = replace(session.options, temporary_keys=temporary_keys)
-    asyncio.run(adoption.restore_for_fix(Change(session), Services(), NODES))
+    asyncio.run(adoption.restore_for_fix(ConfirmedChange(session), Services(), NODES))
 
 
 def streams_in(tree, folder):
@@ -99,7 +99,7 @@ def test_no_node_starts_if_a_stream_would_not_fit(tree, settings):
 
 
 def test_nothing_leaves_a_store_unless_it_is_kept(tree, monkeypatch):
-    monkeypatch.setattr(Change, "keep_streams", lambda *_: asyncio.sleep(0))
+    monkeypatch.setattr(ConfirmedChange, "keep_streams", lambda *_: asyncio.sleep(0))
     with pytest.raises(RepairFailed, match="no restore point of node1"):
         repair(tree)
     assert streams_in(tree, "jetstream") == ALL

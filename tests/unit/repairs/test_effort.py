@@ -6,11 +6,11 @@ import pytest
 from msgspec.structs import replace
 
 from symphony_doctor.model.finding import Finding, Severity, Subject
-from symphony_doctor.model.plan import Outcome, Verdict
+from symphony_doctor.model.plan import StepOutcome, StepVerdict
 from symphony_doctor.model.report import ReportedFinding
 from symphony_doctor.repairs.batching import scaled_at_once
 from symphony_doctor.testing import healthy, installed_checks
-from symphony_doctor.workflows.fix.repair import Repair
+from symphony_doctor.workflows.fix.repair import RepairRun
 from tests.support import virtual_time
 from tests.support.sessions import NO_FINDINGS, FakeSession
 
@@ -38,14 +38,16 @@ def test_the_diagnosis_that_verified_the_steps_is_repeated_only_in_doubt(tmp_pat
     async def run_round(*_):
         await session.diagnose()
         planned = SimpleNamespace(step=SimpleNamespace(stops=()))
-        repair.outcomes.append(Outcome(planned, Verdict.REFUSED if doubt == "refusal" else Verdict.FIXED, ""))
+        repair.outcomes.append(
+            StepOutcome(planned, StepVerdict.REFUSED if doubt == "refusal" else StepVerdict.FIXED, "")
+        )
         repair.progress.has_restarted = True
         if doubt == "later read":
             session.remember(replace(healthy()))
 
     session = FakeSession(tmp_path, look=look)
     session.checks = installed_checks()
-    repair = Repair(session)
+    repair = RepairRun(session)
     monkeypatch.setattr(repair, "run_round", run_round)
     virtual_time.run(repair.in_rounds(warned, session.checks[:1] if doubt == "selection" else session.checks))
     assert len(diagnoses) == (2 if doubt else 1)

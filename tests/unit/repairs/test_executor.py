@@ -16,16 +16,16 @@ from symphony_doctor.model.action import (
     PROCEDURE,
     Action,
     ActionIO,
+    ActionStep,
     RepairFailed,
     RepairRefused,
     RepairUncertain,
-    Step,
 )
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Missing, Reason
 from symphony_doctor.model.finding import Finding, Gap, Remedy, Risk, Severity, Subject
-from symphony_doctor.model.plan import Outcome, Verdict
-from symphony_doctor.model.report import CheckResult, Report, ReportedFinding, Status
+from symphony_doctor.model.plan import StepOutcome, StepVerdict
+from symphony_doctor.model.report import CheckResult, CheckStatus, Report, ReportedFinding
 from symphony_doctor.repairs.executor import Executor
 from symphony_doctor.repairs.plan import make_plan
 from symphony_doctor.repairs.verification import RevealedFaults
@@ -49,16 +49,16 @@ def report(*findings: ReportedFinding) -> Report:
 def walk(
     folder: Path,
     reports: list[Report],
-    apply: Callable[[Step, ActionIO], Awaitable[str]],
+    apply: Callable[[ActionStep, ActionIO], Awaitable[str]],
     *,
     waits: bool = False,
     risk: Risk = Risk.SAFE,
-) -> tuple[Outcome, ...]:
+) -> tuple[StepOutcome, ...]:
     """Carry out the plan of the first look, with the others in turn and the last one for ever."""
 
-    def step(parameters: dict[str, str], _cluster: Cluster) -> tuple[Step, ...]:
+    def step(parameters: dict[str, str], _cluster: Cluster) -> tuple[ActionStep, ...]:
         chosen = tuple(parameters.items())
-        return (Step("x.repair", chosen, parameters["name"], "", (), risk, waits=waits),)
+        return (ActionStep("x.repair", chosen, parameters["name"], "", (), risk, waits=waits),)
 
     action = Action("x.repair", "x", step, apply, why_no_undo="a test")  # type: ignore[arg-type]
     repair_access = RepairAccess({}, {"node2": folder})
@@ -74,56 +74,56 @@ def walk(
     return asyncio.run(apply_plan())
 
 
-async def does(_step: Step, action_io: ActionIO) -> str:
+async def does(_step: ActionStep, action_io: ActionIO) -> str:
     action_io.began({"old": "1"})
     return "it did"
 
 
-def verdicts(outcomes: tuple[Outcome, ...]) -> list[Verdict]:
+def verdicts(outcomes: tuple[StepOutcome, ...]) -> list[StepVerdict]:
     return [each.verdict for each in outcomes]
 
 
 def test_a_repair_counts_only_when_a_fresh_look_no_longer_shows_the_finding(tmp_path: Path) -> None:
     one = report(found("a"))
-    assert verdicts(walk(tmp_path, [one, report()], does)) == [Verdict.NOT_NEEDED]
-    assert verdicts(walk(tmp_path, [one, one, report()], does)) == [Verdict.FIXED]
+    assert verdicts(walk(tmp_path, [one, report()], does)) == [StepVerdict.NOT_NEEDED]
+    assert verdicts(walk(tmp_path, [one, one, report()], does)) == [StepVerdict.FIXED]
     assert [entry.phase for entry in Journal(tmp_path, lambda _: ()).entries()][-4:] == [
         "planned", "began", "done", "done",
     ]  # fmt: skip
-    assert verdicts(walk(tmp_path, [one], does)) == [Verdict.NOT_FIXED]
-    assert verdicts(walk(tmp_path, [one], does, waits=True)) == [Verdict.WRITTEN]
+    assert verdicts(walk(tmp_path, [one], does)) == [StepVerdict.NOT_FIXED]
+    assert verdicts(walk(tmp_path, [one], does, waits=True)) == [StepVerdict.WRITTEN]
 
 
 def test_a_finding_is_not_gone_while_the_files_of_its_node_are_unread(tmp_path: Path) -> None:
     gap = Gap("node2", Missing.of(Reason.READ_TIMED_OUT, "ssh://node2/opt/symphony"))
-    unread = replace(report(), results=(CheckResult("XX001", "x", Status.SKIPPED, "", 0, "", gaps=(gap,)),))
+    unread = replace(report(), results=(CheckResult("XX001", "x", CheckStatus.SKIPPED, "", 0, "", gaps=(gap,)),))
     one = report(found("a"))
-    assert verdicts(walk(tmp_path, [one, unread], does)) == [Verdict.REFUSED]
-    assert verdicts(walk(tmp_path, [one, one, unread], does)) == [Verdict.NOT_FIXED]
+    assert verdicts(walk(tmp_path, [one, unread], does)) == [StepVerdict.REFUSED]
+    assert verdicts(walk(tmp_path, [one, one, unread], does)) == [StepVerdict.NOT_FIXED]
 
 
 def test_the_step_for_a_symptom_is_skipped_if_the_repair_of_its_cause_changes_it(tmp_path: Path) -> None:
     both = report(found("a"), found("b", cause="a"))
     changed = report(replace(found("other"), id="b"))
-    assert verdicts(walk(tmp_path, [both, both, changed], does)) == [Verdict.FIXED, Verdict.LEFT_OUT]
+    assert verdicts(walk(tmp_path, [both, both, changed], does)) == [StepVerdict.FIXED, StepVerdict.LEFT_OUT]
 
 
 def test_a_new_error_makes_it_worse_and_ends_the_plan(tmp_path: Path) -> None:
     both = report(found("a"), found("b"))
     outcomes = walk(tmp_path, [both, both, report(found("b"), found("new"))], does)
-    assert verdicts(outcomes) == [Verdict.WORSE]
+    assert verdicts(outcomes) == [StepVerdict.WORSE]
     assert "new findings: XX001 new. The step cannot be rolled back: a test" in outcomes[0].words
 
 
 def test_a_new_warning_is_not_worse(tmp_path: Path) -> None:
     one = report(found("a"))
     after = report(found("new", severity=Severity.WARNING))
-    assert verdicts(walk(tmp_path, [one, one, after], does)) == [Verdict.FIXED]
+    assert verdicts(walk(tmp_path, [one, one, after], does)) == [StepVerdict.FIXED]
 
 
 def test_what_waits_for_its_cause_is_left_out_where_that_is_not_repaired(tmp_path: Path) -> None:
     outcomes = walk(tmp_path, [report(found("a"), found("b", cause="a"))], does)
-    assert verdicts(outcomes) == [Verdict.NOT_FIXED, Verdict.LEFT_OUT]
+    assert verdicts(outcomes) == [StepVerdict.NOT_FIXED, StepVerdict.LEFT_OUT]
 
 
 @pytest.mark.parametrize(
@@ -138,7 +138,7 @@ def test_a_repair_that_failed_for_some_is_not_tried_for_all(
     """Two failures are enough where none of its kind has worked, one by one and in a batch."""
     names = []
 
-    async def does_for_one(step: Step, action_io: ActionIO) -> str:
+    async def does_for_one(step: ActionStep, action_io: ActionIO) -> str:
         names.append(step.title)
         action_io.began({"old": "1"})
         if step.title != working:
@@ -149,20 +149,20 @@ def test_a_repair_that_failed_for_some_is_not_tried_for_all(
     left = report(*(found(each) for each in "abcde" if each != working))
     outcomes = walk(tmp_path, [every, every, left], does_for_one, waits=together)
     assert len(names) == tried
-    assert verdicts(outcomes).count(Verdict.LEFT_OUT) == 5 - tried
+    assert verdicts(outcomes).count(StepVerdict.LEFT_OUT) == 5 - tried
 
 
 def test_a_repair_that_waits_for_a_restart_has_worked(tmp_path: Path) -> None:
     """Failures of others are then no reason to skip the rest of its kind."""
 
-    async def does_for_some(step: Step, action_io: ActionIO) -> str:
+    async def does_for_some(step: ActionStep, action_io: ActionIO) -> str:
         action_io.began({"old": "1"})
         if step.title in "bc":
             raise RepairFailed("no space left on device")
         return "it did"
 
     outcomes = walk(tmp_path, [report(*map(found, "abcd"))], does_for_some, waits=True, risk=Risk.DISRUPTIVE)
-    assert verdicts(outcomes) == [Verdict.WRITTEN, Verdict.FAILED, Verdict.FAILED, Verdict.WRITTEN]
+    assert verdicts(outcomes) == [StepVerdict.WRITTEN, StepVerdict.FAILED, StepVerdict.FAILED, StepVerdict.WRITTEN]
 
 
 @pytest.mark.parametrize("error", [RepairRefused, RepairFailed, RepairUncertain])
@@ -172,26 +172,26 @@ def test_what_goes_wrong_before_the_change_changed_nothing(
     error: type[Exception],
     begun: bool,  # noqa: FBT001 - a parameter of the test
 ) -> None:
-    async def fails(_step: Step, action_io: ActionIO) -> str:
+    async def fails(_step: ActionStep, action_io: ActionIO) -> str:
         if begun:
             action_io.began({})
         raise error("no")
 
     (outcome,) = walk(tmp_path, [report(found("a"))], fails)
     refused = not begun or error is RepairRefused
-    assert outcome.verdict is (Verdict.REFUSED if refused else Verdict.FAILED)
+    assert outcome.verdict is (StepVerdict.REFUSED if refused else StepVerdict.FAILED)
     assert ("Nothing was changed" in outcome.words) is refused
 
 
 def test_a_change_that_is_not_in_the_journal_is_not_made(tmp_path: Path) -> None:
     path = tmp_path / "file"
 
-    async def hasty(_step: Step, action_io: ActionIO) -> str:
+    async def hasty(_step: ActionStep, action_io: ActionIO) -> str:
         await action_io.replace(str(path), None, b"new")
         return "done"
 
     (outcome,) = walk(tmp_path, [report(found("a"))], hasty)
-    assert outcome.verdict is Verdict.REFUSED
+    assert outcome.verdict is StepVerdict.REFUSED
     assert not path.exists()
 
 
@@ -209,7 +209,7 @@ def test_a_procedure_is_not_blamed_for_a_fault_that_it_uncovers(subject: Subject
     old = found("old")
     new = found("new")
     before = report(replace(old, finding=replace(old.finding, nodes=("node2", "node3"))))
-    step = Step(PROCEDURE, (("nodes", "node2"),), "", "", (), Risk.DISRUPTIVE)
+    step = ActionStep(PROCEDURE, (("nodes", "node2"),), "", "", (), Risk.DISRUPTIVE)
     after = replace(new, finding=replace(new.finding, subject=subject, nodes=(node,)))
     assert RevealedFaults([step], before, CLUSTER).includes(after, CLUSTER) is is_uncovered
 
@@ -221,6 +221,6 @@ def test_a_node_that_gets_its_server_name_back_keeps_its_earlier_fault() -> None
     old = found("old")
     new = found("new")
     before = report(replace(old, finding=replace(old.finding, nodes=("host.example.com",))))
-    step = Step(PROCEDURE, (("nodes", "node2"),), "", "", (), Risk.DISRUPTIVE)
+    step = ActionStep(PROCEDURE, (("nodes", "node2"),), "", "", (), Risk.DISRUPTIVE)
     after = replace(new, finding=replace(new.finding, nodes=(blank.name,)))
     assert RevealedFaults([step], before, former).includes(after, replace(CLUSTER, nodes=(*others, blank)))

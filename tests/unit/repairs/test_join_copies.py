@@ -83,7 +83,7 @@ def test_copies_on_one_disk_add_up(nodes_with):
 
 def test_a_repeated_copy_needs_room_unless_it_replaces_a_partial_one(nodes_with, tmp_path):
     context = interrupted(nodes_with(free_mb=2), tmp_path, Phase.SAVED)
-    context.record.saved = context.kept_storage(context.primary.before)
+    context.record.saved = context.storage_backup_path(context.primary.before)
     fill(f"{context.record.saved}/jetstream")
     with pytest.raises(InputError, match=re.escape(f"move the earlier copy {context.record.saved}")):
         asyncio.run(require_room_to_continue(context))

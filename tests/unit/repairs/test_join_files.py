@@ -12,14 +12,14 @@ from symphony_doctor.changes.lock import locked
 from symphony_doctor.cli import main
 from symphony_doctor.derivation.nats_config import without_tag
 from symphony_doctor.derivation.node_files import read_config
-from symphony_doctor.join.record import JoinRecord, Kept, Phase, RecordFile
-from symphony_doctor.lab.identity import Identity, create_identity
+from symphony_doctor.join.record import JoinRecord, PathBackup, Phase, RecordFile
+from symphony_doctor.lab.identity import LabIdentity, create_identity
 
 from .join_nodes import write
 
 
 @pytest.fixture(scope="module")
-def identity() -> Identity:
+def identity() -> LabIdentity:
     return create_identity()
 
 
@@ -35,7 +35,7 @@ def contents(folder: Path) -> dict[str, bytes]:
     }
 
 
-def test_a_node_gets_the_identity_and_keeps_its_addresses(tmp_path: Path, identity: Identity) -> None:
+def test_a_node_gets_the_identity_and_keeps_its_addresses(tmp_path: Path, identity: LabIdentity) -> None:
     """node2 ran the wizard by itself, node3 does not exist, and the copy in node4 has every port of the primary."""
     first = write(tmp_path, "node1", 21000, identity)
     second = write(tmp_path, "node2", 21100, create_identity())
@@ -66,7 +66,7 @@ def test_a_node_gets_the_identity_and_keeps_its_addresses(tmp_path: Path, identi
     assert contents(tmp_path) == before
 
 
-def test_a_dry_run_changes_nothing(tmp_path: Path, identity: Identity, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_dry_run_changes_nothing(tmp_path: Path, identity: LabIdentity, capsys: pytest.CaptureFixture[str]) -> None:
     first = write(tmp_path, "node1", 21000, identity)
     before = contents(tmp_path)
     assert join(tmp_path, first, tmp_path / "node2", "--dry-run") == 0
@@ -86,7 +86,7 @@ def test_a_dry_run_changes_nothing(tmp_path: Path, identity: Identity, capsys: p
     ],
 )
 def test_what_is_uncertain_stops_before_the_first_change(
-    tmp_path: Path, identity: Identity, capsys: pytest.CaptureFixture[str], more: str, words: str
+    tmp_path: Path, identity: LabIdentity, capsys: pytest.CaptureFixture[str], more: str, words: str
 ) -> None:
     first = write(tmp_path, "node1", 21000, identity, more=more)
     before = contents(tmp_path)
@@ -95,7 +95,7 @@ def test_what_is_uncertain_stops_before_the_first_change(
     assert words in capsys.readouterr().err
 
 
-def test_routes_log_in_as_the_primary_asks(tmp_path: Path, identity: Identity) -> None:
+def test_routes_log_in_as_the_primary_asks(tmp_path: Path, identity: LabIdentity) -> None:
     block = "cluster {\n  name: c\n  listen: 127.0.0.1:21005\n  authorization { user: route, password: pass_1 }\n}\n"
     first = write(tmp_path, "node1", 21000, identity, more=block)
     assert join(tmp_path, first, tmp_path / "node2", "--config-only", "--yes") == 0
@@ -104,7 +104,7 @@ def test_routes_log_in_as_the_primary_asks(tmp_path: Path, identity: Identity) -
     assert "authorization { user: route, password: pass_1 }" in text
 
 
-def test_routes_of_a_former_cluster_are_forgotten(tmp_path: Path, identity: Identity) -> None:
+def test_routes_of_a_former_cluster_are_forgotten(tmp_path: Path, identity: LabIdentity) -> None:
     """The login and the TLS files of the routes: the one is shared, the others are of each machine."""
     shared = "cluster { name: c, port: 21005, advertise: a.example, authorization { user: route, password: new } }\n"
     former = "cluster { name: d, port: 21105, advertise: b.example, authorization { user: x, password: old } }\n"
@@ -131,10 +131,10 @@ def test_the_tag_of_an_earlier_release_is_removed(tagged: str, text: str) -> Non
 
 @pytest.mark.parametrize(("grows", "why"), [(True, "remove-node NODE"), (False, "without the new nodes")])
 def test_a_join_that_cannot_be_undone_says_why(
-    tmp_path: Path, identity: Identity, capsys: pytest.CaptureFixture[str], *, grows: bool, why: str
+    tmp_path: Path, identity: LabIdentity, capsys: pytest.CaptureFixture[str], *, grows: bool, why: str
 ) -> None:
     places = [str(write(tmp_path, name, ports, identity)) for name, ports in (("node1", 21300), ("node2", 21400))]
-    kept = [Kept(1, f"{places[1]}/nats.config", f"{places[1]}/before-join-1/nats.config")]
+    kept = [PathBackup(1, f"{places[1]}/nats.config", f"{places[1]}/before-join-1/nats.config")]
     record = JoinRecord("1", tuple(places), Phase.COMPLETE, grows=grows, inherits=not grows, kept=kept)
     RecordFile(tmp_path / "journal", places[0]).save(record)
     before = contents(tmp_path)
@@ -147,7 +147,7 @@ def test_a_join_that_cannot_be_undone_says_why(
 @pytest.mark.parametrize("mode", ["--config-only", "--undo"])
 @pytest.mark.parametrize("folder", ["journal", "node1", "node2"])
 def test_the_lock_of_another_command_stops_a_join(
-    tmp_path: Path, identity: Identity, capsys: pytest.CaptureFixture[str], folder: str, mode: str
+    tmp_path: Path, identity: LabIdentity, capsys: pytest.CaptureFixture[str], folder: str, mode: str
 ) -> None:
     nodes = write(tmp_path, "node1", 21000, identity), tmp_path / "node2"
     assert join(tmp_path, *nodes, "--config-only", "--yes") == 0
@@ -159,7 +159,7 @@ def test_the_lock_of_another_command_stops_a_join(
 
 
 def test_a_file_that_the_new_node_lacks_stops_the_join(
-    tmp_path: Path, identity: Identity, capsys: pytest.CaptureFixture[str]
+    tmp_path: Path, identity: LabIdentity, capsys: pytest.CaptureFixture[str]
 ) -> None:
     remote = 'leafnodes { remotes: [ { url: "nats://127.0.0.1:21009", creds: "hub.creds" } ] }\n'
     first = write(tmp_path, "node1", 21000, identity, more=remote)

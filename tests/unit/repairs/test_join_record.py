@@ -17,7 +17,7 @@ from symphony_doctor.changes.account_logins import AccountLogins
 from symphony_doctor.changes.dialogue import Dialogue
 from symphony_doctor.changes.lock import locked
 from symphony_doctor.changes.repair_options import RepairOptions
-from symphony_doctor.changes.session import Outdated
+from symphony_doctor.changes.session import ClusterChanged
 from symphony_doctor.changes.temporary_keys import KeyRecord
 from symphony_doctor.errors import InputError, LockedError
 from symphony_doctor.jetstream.server_reports import ServerState, StreamRecord
@@ -25,7 +25,7 @@ from symphony_doctor.join.context import JoinContext, JoinFailed
 from symphony_doctor.join.memory import NamedLoss, restart_losses
 from symphony_doctor.join.plan import JoinPlan
 from symphony_doctor.join.record import JoinRecord, Phase, RecordFile
-from symphony_doctor.join.replicas import recorded, vanished
+from symphony_doctor.join.replicas import missing_stream_sentences, streams_that_must_survive
 from symphony_doctor.model.evidence import NOT_ASKED
 from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.join import run as workflow
@@ -77,7 +77,7 @@ class Joining:
         async def steps(context: JoinContext) -> int:
             context.record.streams += self.later
             context.ask_about(list(restart_losses(self.later, _OLD, "symphony")))
-            await context.carry_out(Client(), "symphony", 1)
+            await context.back_up_memory_streams(Client(), "symphony", 1)
             await context.remove_keys(Client(), 3)
             context.complete(Phase.COMPLETE)
             return 0
@@ -87,7 +87,7 @@ class Joining:
         monkeypatch.setattr(workflow, "check_plan", nothing)
         monkeypatch.setattr(workflow, "check_stops", nothing)
         monkeypatch.setattr(workflow, "_is_blocked", nothing)
-        monkeypatch.setattr(workflow, "_carry_out", steps)
+        monkeypatch.setattr(workflow, "_execute", steps)
         monkeypatch.setattr("symphony_doctor.join.context.find_endpoint", down)
         monkeypatch.setattr(JoinContext, "enter_accounts", nothing)
         monkeypatch.setattr(AccountLogins, "remove_key", remove_key)
@@ -114,8 +114,10 @@ def joining(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Joining:
 
 def is_compared(record: JoinRecord, stream: StreamRecord) -> bool:
     """Tell whether the join notices both that a stream on disk lacks messages, and that it is gone."""
-    is_missed = any(f"account {stream.account}: stream {stream.name} " in each for each in vanished(record, ()))
-    assert bool(recorded(record, [stream])) is is_missed
+    is_missed = any(
+        f"account {stream.account}: stream {stream.name} " in each for each in missing_stream_sentences(record, ())
+    )
+    assert bool(streams_that_must_survive(record, [stream])) is is_missed
     return is_missed
 
 
@@ -233,7 +235,7 @@ def test_a_change_during_the_prompt_outdates_the_plan(
         return True
 
     monkeypatch.setattr(Dialogue, "agrees", agrees)
-    with pytest.raises(Outdated, match=event):
+    with pytest.raises(ClusterChanged, match=event):
         joining.run()
     assert not (tmp_path / "node2").exists()
 
@@ -251,6 +253,6 @@ def test_a_join_locks_the_journal_and_each_node(
             return 0
 
     joining.was_at(phase)
-    monkeypatch.setattr(workflow, "_carry_out", another_command)
+    monkeypatch.setattr(workflow, "_execute", another_command)
     with pytest.raises(LockedError):
         joining.run()

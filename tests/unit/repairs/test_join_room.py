@@ -39,10 +39,10 @@ def test_the_plan_counts_reservations_as_the_version_of_the_server_does(
     async def nothing(*_: object) -> int:
         return 0
 
-    monkeypatch.setattr(join_plan, "_primary", primary)
-    for name in ("require_tested", "_must_be_adoptable", "require_room"):
+    monkeypatch.setattr(join_plan, "_query_primary", primary)
+    for name in ("require_tested", "_require_adoptable", "require_room"):
         monkeypatch.setattr(join_plan, name, nothing)
-    monkeypatch.setattr(join_plan, "refilled", lambda _: ())
+    monkeypatch.setattr(join_plan, "refillable_mirrors", lambda _: ())
     monkeypatch.setattr(Room, "of_cluster", lambda _: room)
     shells = [each.shell for each in planned_nodes(tmp_path)]
     session = open_session(Request(credentials=Credentials()), RepairOptions(journal=tmp_path))

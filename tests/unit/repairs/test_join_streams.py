@@ -15,7 +15,7 @@ from symphony_doctor.errors import InputError
 from symphony_doctor.jetstream.server_reports import ConsumerRecord, ServerState, StreamRecord
 from symphony_doctor.join.memory import outvoted_streams, restart_losses
 from symphony_doctor.join.record import Phase, RecordFile
-from symphony_doctor.join.state import ChangedMeanwhile, as_stopped, assets, digests, write_state
+from symphony_doctor.join.state import ChangedMeanwhile, assets_for_first_state, digests, streams_at_stop, write_state
 from symphony_doctor.operations.files import write
 from symphony_doctor.operations.shell import NodeFailed, NodeShell
 from symphony_doctor.sources.node.directory import NodeDirectory
@@ -46,7 +46,7 @@ def test_what_clients_changed_before_the_stop_is_taken_from_the_disk() -> None:
         f"{_ORDERS}/obs/new": metafile(Name="new", durable_name="new"),
         "A/streams/NEW": metafile(name="NEW"),
     }
-    orders, new = as_stopped([stream("ORDERS", consumer()), stream("GONE")], digests(before), after)
+    orders, new = streams_at_stop([stream("ORDERS", consumer()), stream("GONE")], digests(before), after)
     assert (orders.config, orders.last) == ({"name": "ORDERS", "max_msgs": 5}, 10)
     assert [(each.config, each.acknowledged) for each in orders.consumers] == [
         ({"durable_name": "billing"}, 5),
@@ -57,27 +57,27 @@ def test_what_clients_changed_before_the_stop_is_taken_from_the_disk() -> None:
 
 def test_streams_that_the_server_did_not_load_stay_out() -> None:
     files = {"DELETED/streams/OLD": metafile(name="OLD")}
-    assert as_stopped([], digests(files), files) == ()
+    assert streams_at_stop([], digests(files), files) == ()
 
 
 def test_an_encrypted_store_is_as_its_server_reported_it_if_no_file_changed() -> None:
     files = {_ORDERS: b"\x93\x01", _BILLING: b"\x93\x02"}
     reported = stream("ORDERS", consumer())
-    assert as_stopped([reported], digests(files), files) == (reported,)
+    assert streams_at_stop([reported], digests(files), files) == (reported,)
 
 
 @pytest.mark.parametrize("path", [_ORDERS, _BILLING, "A/streams/NEW"])
 def test_a_change_in_an_encrypted_store_is_not_guessed(path: str) -> None:
     files = {_ORDERS: b"\x93\x01"}
     with pytest.raises(ChangedMeanwhile):
-        as_stopped([stream()], digests(files), {**files, path: b"\x93\x03"})
+        streams_at_stop([stream()], digests(files), {**files, path: b"\x93\x03"})
 
 
 def test_durable_consumers_in_memory_are_created_again() -> None:
     ephemeral = ConsumerRecord("watcher", {"mem_storage": True}, 0, 0)
     files = {_ORDERS: metafile(name="ORDERS")}
-    stopped = as_stopped([stream("ORDERS", consumer(mem_storage=True), ephemeral)], digests(files), files)
-    assert [each.name for each in next(assets(stopped, ())).consumers] == ["billing"]
+    stopped = streams_at_stop([stream("ORDERS", consumer(mem_storage=True), ephemeral)], digests(files), files)
+    assert [each.name for each in next(assets_for_first_state(stopped, ())).consumers] == ["billing"]
 
 
 _TASKS = stream("TASKS", storage="memory")

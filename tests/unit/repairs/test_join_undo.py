@@ -10,7 +10,7 @@ from symphony_doctor.changes.repair_options import RepairOptions
 from symphony_doctor.errors import InputError
 from symphony_doctor.join.context import JoinContext
 from symphony_doctor.join.directories import require_usable_directories
-from symphony_doctor.join.record import JoinRecord, Kept, Phase, RecordFile
+from symphony_doctor.join.record import JoinRecord, PathBackup, Phase, RecordFile
 from symphony_doctor.join.steps import Join
 from symphony_doctor.model.restore_points import UNFINISHED_COPY
 from symphony_doctor.sources.request import Request
@@ -52,7 +52,7 @@ def test_an_interrupted_undo_ends_with_the_right_directory(tmp_path, phase, curr
             directory.mkdir(parents=True)
             (directory / "meta.inf").write_text(content)
     file = RecordFile(tmp_path, "")
-    file.save(JoinRecord("1", (), phase, kept=[Kept(0, str(stream), str(backup), is_sealed=True)]))
+    file.save(JoinRecord("1", (), phase, kept=[PathBackup(0, str(stream), str(backup), is_sealed=True)]))
 
     def undo(kind):
         session = open_session(Request(), RepairOptions(journal=tmp_path))

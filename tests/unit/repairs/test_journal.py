@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from symphony_doctor.changes import journal as journals
 from symphony_doctor.changes.journal import Journal, JournalEntry, default_directory, open_journal
 from symphony_doctor.errors import InputError, JournalError, LeakError, UsageError
-from symphony_doctor.formats.nats.nkey import Kind, create_seed
+from symphony_doctor.formats.nats.nkey import NkeyKind, create_seed
 from symphony_doctor.repairs.history import choose_steps_to_undo, folders_of, history, remote_folders_of
 from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.node.directory import NodeDirectory
@@ -50,7 +50,7 @@ def test_half_a_line_costs_that_line_alone(journal: Journal) -> None:
 
 def test_a_secret_never_gets_in(tmp_path: Path) -> None:
     secrets = Secrets(os.urandom(32))
-    seed = create_seed(Kind.ACCOUNT)
+    seed = create_seed(NkeyKind.ACCOUNT)
     secrets.fingerprint(seed)
     journal = Journal(tmp_path, secrets.leaks)
     with pytest.raises(LeakError):

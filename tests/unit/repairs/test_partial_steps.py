@@ -7,10 +7,10 @@ import pytest
 from msgspec.structs import replace
 
 from symphony_doctor.changes.access import RepairAccess
-from symphony_doctor.changes.session import Change
-from symphony_doctor.model.action import Action, Step
+from symphony_doctor.changes.session import ConfirmedChange
+from symphony_doctor.model.action import Action, ActionStep
 from symphony_doctor.model.finding import Finding, Remedy, Risk, Severity, Subject
-from symphony_doctor.model.plan import Plan, PlannedStep, Verdict
+from symphony_doctor.model.plan import PlannedStep, RepairPlan, StepVerdict
 from symphony_doctor.model.report import ReportedFinding
 from symphony_doctor.operations.shell import NodeFailed, NodeShell
 from symphony_doctor.repairs.executor import Executor
@@ -20,8 +20,8 @@ from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.testing import healthy
 from tests.support.sessions import NO_FINDINGS, FakeSession, carry_out
 
-STEP = Step("site.write", (), "Write two files", "", (), Risk.SAFE)
-PLAN = Plan("p", (PlannedStep("p-1", "fault", "XX001", "", STEP),), ())
+STEP = ActionStep("site.write", (), "Write two files", "", (), Risk.SAFE)
+PLAN = RepairPlan("p", (PlannedStep("p-1", "fault", "XX001", "", STEP),), ())
 FINDING = Finding("fault", "", Subject("node", "node1"), (), (), (Remedy("Write", (), action=STEP.action),))
 REPORT = replace(NO_FINDINGS, findings=(ReportedFinding("fault", "XX001", "x", Severity.ERROR, FINDING, None, ""),))
 
@@ -36,7 +36,7 @@ def executor_in(folder):
     undo = AsyncMock(side_effect=NodeFailed("node2: connection lost"))
     action = Action(STEP.action, "", lambda *_: (STEP,), write_both, undo)
     diagnosis = (REPORT, healthy())
-    change = Change(FakeSession(folder, diagnosis, lambda: diagnosis))
+    change = ConfirmedChange(FakeSession(folder, diagnosis, lambda: diagnosis))
     return Executor(change, {action.name: action}, RepairAccess({}, {"node1": folder}), settle=0.0)
 
 
@@ -48,7 +48,7 @@ def test_a_refusal_after_a_replaced_file_is_a_failure(tmp_path, changed_file, is
     (outcome,) = asyncio.run(carry_out(executor, PLAN))
 
     (past,) = history(executor.session.journal.entries())
-    assert outcome.verdict is (Verdict.FAILED if is_partial else Verdict.REFUSED)
+    assert outcome.verdict is (StepVerdict.FAILED if is_partial else StepVerdict.REFUSED)
     assert ("Nothing was changed" in outcome.words) is not is_partial
     assert past.can_be_undone is is_partial
 

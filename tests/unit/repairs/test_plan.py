@@ -12,18 +12,18 @@ from symphony_doctor.cli.exit_status import exit_status
 from symphony_doctor.engine.diagnose import diagnose
 from symphony_doctor.engine.load import load_actions
 from symphony_doctor.engine.providers import Provider
-from symphony_doctor.model.action import Action, Refusal, Step
+from symphony_doctor.model.action import Action, ActionStep, Refusal
 from symphony_doctor.model.cluster import Cluster
-from symphony_doctor.model.evidence import Missing, Seen, State
+from symphony_doctor.model.evidence import EvidenceState, Missing, Seen
 from symphony_doctor.model.finding import Finding, Remedy, Risk, Severity, Subject
 from symphony_doctor.model.identity import OperatorIdentity, Tier
 from symphony_doctor.model.jetstream import StreamState
-from symphony_doctor.model.plan import Plan, PlannedStep
+from symphony_doctor.model.plan import PlannedStep, RepairPlan
 from symphony_doctor.model.report import ReportedFinding
 from symphony_doctor.model.server import Running
 from symphony_doctor.repairs.plan import make_plan, steps_of
 from symphony_doctor.reports._verdict import verdict
-from symphony_doctor.reports.plan import is_alike, left_text
+from symphony_doctor.reports.plan import has_same_details, manual_tasks_text
 from symphony_doctor.sources.nats.credentials import Credentials
 from symphony_doctor.testing import (
     NOW,
@@ -54,12 +54,12 @@ def limited(cluster: Cluster, max_file: int = -1) -> Cluster:
     return replace(cluster, accounts=tuple(accounts))
 
 
-def plan(cluster: Cluster, repair_access: RepairAccess = REPAIR_ACCESS, max_file: int = -1) -> Plan:
+def plan(cluster: Cluster, repair_access: RepairAccess = REPAIR_ACCESS, max_file: int = -1) -> RepairPlan:
     report = diagnose(installed_checks(), cluster)
     return make_plan("p", report, limited(cluster, max_file), ACTIONS.actions.values(), repair_access)
 
 
-def steps(action: str, cluster: Cluster, **parameters: str) -> tuple[Step, ...] | Refusal:
+def steps(action: str, cluster: Cluster, **parameters: str) -> tuple[ActionStep, ...] | Refusal:
     remedy = Remedy("", (), action=action, parameters=tuple(parameters.items()))
     return steps_of(remedy, cluster, ACTIONS.actions, REPAIR_ACCESS, {})
 
@@ -100,7 +100,7 @@ def test_all_actions_are_loaded() -> None:
 @pytest.mark.extended
 @pytest.mark.parametrize("actions", [{}, ACTIONS.actions], ids=["causes", "steps"])
 def test_four_times_the_findings_take_four_times_the_work(actions: dict[str, Action]) -> None:
-    def work(streams: int) -> tuple[int, Plan]:
+    def work(streams: int) -> tuple[int, RepairPlan]:
         cluster = two_samples(streams)
         every = (
             replace(
@@ -118,7 +118,7 @@ def test_four_times_the_findings_take_four_times_the_work(actions: dict[str, Act
     (few, one) = work(100)
     (many, four) = work(400)
 
-    assert (len(one.steps) + len(one.declined), len(four.steps) + len(four.declined)) == (100, 400)
+    assert (len(one.steps) + len(one.refused_steps), len(four.steps) + len(four.refused_steps)) == (100, 400)
     assert bool(one.steps) is bool(actions)
     assert many < 4.5 * few
 
@@ -135,7 +135,7 @@ def test_every_action_that_a_check_proposes_exists() -> None:
 
 
 def test_a_healthy_cluster_gives_an_empty_plan() -> None:
-    assert plan(healthy()) == Plan("p", (), ())
+    assert plan(healthy()) == RepairPlan("p", (), ())
 
 
 def test_equal_evidence_gives_an_equal_plan() -> None:
@@ -147,8 +147,8 @@ def test_equal_evidence_gives_an_equal_plan() -> None:
 
 
 def test_where_no_key_fits_the_plan_says_which_credentials_would() -> None:
-    (declined,) = plan(one_replica(healthy()), RepairAccess({}, {})).declined
-    assert f"no credentials for account alice ({USER})" in declined.reason
+    (refused_steps,) = plan(one_replica(healthy()), RepairAccess({}, {})).refused_steps
+    assert f"no credentials for account alice ({USER})" in refused_steps.reason
 
 
 def test_replicas_that_no_server_stores_are_added() -> None:
@@ -179,7 +179,7 @@ def test_replicas_and_peers_are_left_alone_without_a_safe_quorum(down: list[str]
 def test_a_quorum_that_is_not_known_is_no_quorum() -> None:
     cluster = healthy()
     for name in ("node2", "node3"):
-        cluster = changed(cluster, name, running=Missing(State.TIMED_OUT, "late"))
+        cluster = changed(cluster, name, running=Missing(EvidenceState.TIMED_OUT, "late"))
     assert "lost or unknown" in refused("stream.resubmit", cluster, account=USER, stream="KV_jobs")
 
 
@@ -204,7 +204,7 @@ def test_a_server_that_holds_data_is_never_renamed() -> None:
     )
     assert not isinstance(steps("config.set", empty, **rename), Refusal)
     assert "another node already has the name" in refused("config.set", empty, **{**rename, "value": "node3"})
-    unseen = changed(empty, "node2", stream_directories=Missing(State.DENIED, "not permitted"))
+    unseen = changed(empty, "node2", stream_directories=Missing(EvidenceState.DENIED, "not permitted"))
     assert "may have data" in refused("config.set", unseen, **rename)
 
 
@@ -309,10 +309,10 @@ def test_the_newest_valid_jwt_is_pushed_and_an_even_match_is_not_decided() -> No
 
 def test_of_equal_causes_the_harmless_come_first() -> None:
     def planned(name: str, risk: Risk) -> Action:
-        def step(_parameters: object, _cluster: Cluster) -> tuple[Step, ...]:
-            return (Step(name, (), name, "", (), risk),)
+        def step(_parameters: object, _cluster: Cluster) -> tuple[ActionStep, ...]:
+            return (ActionStep(name, (), name, "", (), risk),)
 
-        async def apply(_step: Step, _action_io: object) -> str:
+        async def apply(_step: ActionStep, _action_io: object) -> str:
             return ""
 
         return Action(name, name, step, apply, why_no_undo="a test")
@@ -392,7 +392,7 @@ def test_the_plan_says_why_a_report_does_not_recommend_a_repair() -> None:
     )
     made = make_plan("p", replace(report, findings=findings), cluster, ACTIONS.actions.values(), REPAIR_ACCESS)
     assert made.steps == ()
-    assert [each.reason for each in made.declined] == [words]
+    assert [each.reason for each in made.refused_steps] == [words]
 
 
 def test_the_plan_names_the_streams_that_a_step_concerns() -> None:
@@ -411,7 +411,7 @@ def test_what_is_left_names_the_decision_of_a_person_or_else_the_first_remedy() 
     found = tuple(
         ReportedFinding(each.title, "JS009", "x", Severity.WARNING, each, None, "") for each in (plain, open_)
     )
-    text = left_text(replace(diagnose((), healthy()), findings=found))
+    text = manual_tasks_text(replace(diagnose((), healthy()), findings=found))
     assert text.splitlines() == [
         "To do by hand:",
         "  JS009 Stream S is full", "      Raise it",
@@ -423,9 +423,9 @@ def test_a_plan_describes_steps_that_are_alike_once() -> None:
     steps = tuple(
         PlannedStep(f"p-{name}", name, "JS001", f"{name} has 1 replica", step)
         for name, risk in (("A", Risk.SAFE), ("B", Risk.SAFE), ("C", Risk.DISRUPTIVE))
-        for step in [Step("x", (), f"Scale {name}", "alice", ("1 -> 3",), risk)]
+        for step in [ActionStep("x", (), f"Scale {name}", "alice", ("1 -> 3",), risk)]
     )
-    assert (is_alike(steps[0], steps[1]), is_alike(steps[1], steps[2])) == (True, False)
+    assert (has_same_details(steps[0], steps[1]), has_same_details(steps[1], steps[2])) == (True, False)
 
 
 def test_the_room_of_an_account_is_shared_by_all_steps_of_a_plan() -> None:
@@ -439,8 +439,8 @@ def test_the_room_of_an_account_is_shared_by_all_steps_of_a_plan() -> None:
     cluster = replace(cluster, streams=tuple(streams))
     assert len(plan(cluster, max_file=10**7).steps) == 2
     tight = plan(cluster, max_file=5 * 10**6)
-    assert (len(tight.steps), len(tight.declined)) == (1, 1)
-    assert "needs a disk storage limit" in tight.declined[0].reason
+    assert (len(tight.steps), len(tight.refused_steps)) == (1, 1)
+    assert "needs a disk storage limit" in tight.refused_steps[0].reason
 
 
 def test_a_difference_of_the_ledger_is_never_followed_by_healthy() -> None:

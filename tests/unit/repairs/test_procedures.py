@@ -13,17 +13,17 @@ import pytest
 from msgspec.structs import replace
 
 from symphony_doctor.changes.access import RepairAccess
-from symphony_doctor.changes.session import Change
+from symphony_doctor.changes.session import ConfirmedChange
 from symphony_doctor.engine.diagnose import diagnose
 from symphony_doctor.legacy.commands import with_procedure
-from symphony_doctor.model.action import ActionIO, Refusal, RepairFailed, RepairRefused, Step
+from symphony_doctor.model.action import ActionIO, ActionStep, Refusal, RepairFailed, RepairRefused
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import EDITOR, Command, Operation, SettingChange
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.finding import Finding, Remedy, Risk, Severity, Subject
 from symphony_doctor.model.identity import Located
 from symphony_doctor.model.report import ReportedFinding
-from symphony_doctor.model.steps import Aside, ByHand, CopyFiles, MakeDirectory, MoveAside, MoveTorn, OkToStop
+from symphony_doctor.model.steps import BackupLocation, ByHand, CopyFiles, MakeDirectory, MoveAside, MoveTorn, OkToStop
 from symphony_doctor.operations.shell import NodeFailed, NodeShell
 from symphony_doctor.repairs.actions import procedure as actions
 from symphony_doctor.repairs.actions.config import set_key
@@ -50,7 +50,7 @@ def edit(change: SettingChange | None) -> Command:
 
 MOVE_STORE = (
     stop("node2"),
-    MoveAside("storage", Aside("storage"), node="node2"),
+    MoveAside("storage", BackupLocation("storage"), node="node2"),
     Command(("sudo", "cp", "-a", "../node1/storage", "storage"), "node2"),
     edit(SettingChange("jetstream.store_dir", "set", "other")),
     edit(SettingChange("cluster.routes", "remove", "nats://h:2")),
@@ -76,7 +76,9 @@ class Nodes:
         self.session = FakeSession(root, (NO_FINDINGS, self.cluster), look=lambda: (NO_FINDINGS, self.cluster))
         record = self.session.journal.step(mark, procedure.name, "")
         access = RepairAccess({}, {}, shells=shells)
-        self.step_io = StepIO(None, Change(self.session), access, record, stops_are_gated=procedure.stops_are_gated)
+        self.step_io = StepIO(
+            None, ConfirmedChange(self.session), access, record, stops_are_gated=procedure.stops_are_gated
+        )
 
     @property
     def before(self) -> Mapping[str, Any]:
@@ -94,7 +96,7 @@ def run(work: Awaitable[str]) -> str:
     return asyncio.run(result())
 
 
-def planned(*commands: Command) -> Step:
+def planned(*commands: Command) -> ActionStep:
     remedy = with_procedure(Remedy("Move the store", commands, Risk.DISRUPTIVE))
     assert is_procedure(remedy)
     steps = procedure.plan(parameters_of(remedy), healthy(3))
@@ -105,15 +107,15 @@ def planned(*commands: Command) -> Step:
 @pytest.mark.parametrize("path", ["storage", "absent"])
 def test_a_directory_that_is_made_only_to_be_moved_does_not_come_back(path: str, tmp_path: Path) -> None:
     nodes = Nodes(tmp_path, "true")
-    move = MoveAside(path, Aside(path), node="node2")
+    move = MoveAside(path, BackupLocation(path), node="node2")
     step = planned(stop("node2"), MakeDirectory(path, node="node2"), move, start("node2"))
     run(procedure.apply(step, nodes.step_io))
     run(procedure.undo(step, nodes.before, nodes.step_io))
     assert sorted(each.name for each in (tmp_path / "node2").iterdir()) == ["nats.config", "storage"]
 
 
-def in_turn(*names: str) -> Step:
-    turns = ((stop(name), MoveAside("storage", Aside("storage"), node=name), start(name)) for name in names)
+def in_turn(*names: str) -> ActionStep:
+    turns = ((stop(name), MoveAside("storage", BackupLocation("storage"), node=name), start(name)) for name in names)
     return planned(*chain.from_iterable(turns))
 
 
@@ -294,7 +296,7 @@ def test_what_servers_repair_by_themselves_is_waited_for_and_needs_no_undo(tmp_p
     ill = replace(healthy_report, findings=(ReportedFinding("a", "JS018", "x", Severity.ERROR, finding, None, ""),))
     reports = [ill, healthy_report]
     session = FakeSession(tmp_path, look=lambda: (reports.pop(0), healthy()))
-    action_io = StepIO(None, Change(session), session.access, session.journal.step("s-1", procedure.name, ""))
+    action_io = StepIO(None, ConfirmedChange(session), session.access, session.journal.step("s-1", procedure.name, ""))
     step = planned(Command(("symphony-doctor", "run", "--select", "JS018", "--wait", "6m")))
     (change,) = step.changes
     assert change.startswith("wait up to 6 minutes")
@@ -309,7 +311,7 @@ def test_what_servers_repair_by_themselves_is_waited_for_and_needs_no_undo(tmp_p
         (edit(SettingChange("port")), "edit nats.config by hand"),
         (Command(("sudo", "rm", "-r", "storage"), "node2"), "one of its commands needs a person"),
         (Command(("nats", "stream", "rm", "S", "-f")), "one of its commands needs a person"),
-        (MoveAside("a\udcff", Aside("a"), node="node2"), "a file name is not valid UTF-8. Do this by hand"),
+        (MoveAside("a\udcff", BackupLocation("a"), node="node2"), "a file name is not valid UTF-8. Do this by hand"),
         (ByHand(heading="Copy the other streams"), "do this by hand: Copy the other streams"),
         (OkToStop(("node1",), refusal="Do not stop node1 yet"), "Do not stop node1 yet"),
     ],
@@ -343,7 +345,7 @@ def test_a_procedure_does_not_stop_its_node_after_another_one_has_failed(tmp_pat
 
 REFILL = (
     stop("node2"),
-    MoveTorn("storage", ("absent/log", "./data"), Aside("storage"), node="node2"),
+    MoveTorn("storage", ("absent/log", "./data"), BackupLocation("storage"), node="node2"),
     start("node2"),
 )
 
@@ -446,7 +448,9 @@ def test_a_setting_that_has_its_value_is_not_reported_as_changed(tmp_path: Path)
     setting = {"file": "nats.config", "operation": "set", "key": "port", "value": "4222", "old": ""}
     step = replace(planned(*MOVE_STORE), parameters=(("path", f"{tmp_path}/nats.config"), *setting.items()))
     session = FakeSession(tmp_path)
-    step_io = StepIO(None, Change(session), RepairAccess({}, {"node1": tmp_path}), session.journal.step("s-1", "", ""))
+    step_io = StepIO(
+        None, ConfirmedChange(session), RepairAccess({}, {"node1": tmp_path}), session.journal.step("s-1", "", "")
+    )
     with pytest.raises(RepairRefused, match="would not change"):
         run(set_key.apply(step, step_io))
 

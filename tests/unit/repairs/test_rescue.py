@@ -5,7 +5,7 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from symphony_doctor.formats.nats.api_responses import Confirmation, Group, Jsz, Peer
+from symphony_doctor.formats.nats.api_responses import Confirmation, FollowerInfo, JszReport, RaftGroupInfo
 from symphony_doctor.model.action import RepairRefused
 from symphony_doctor.repairs.actions import meta
 from symphony_doctor.testing import healthy
@@ -15,10 +15,10 @@ STEP = {"lost": "node2,node3", "servers": "node1", "quorum_needed": "1"}
 
 def leading_alone(monkeypatch, *, is_forced):
     """Return the client of a cluster in which only node1 responds, as the leader of three peers."""
-    peers = (Peer(name="node2", peer="id2"), Peer(name="node3", peer="id3"))
-    group = Group(leader="node1", replicas=peers, cluster_size=3, rescue=is_forced)
+    peers = (FollowerInfo(name="node2", peer="id2"), FollowerInfo(name="node3", peer="id3"))
+    group = RaftGroupInfo(leader="node1", replicas=peers, cluster_size=3, rescue=is_forced)
     client = AsyncMock()
-    client.servers.return_value = {"node1": Jsz(meta_cluster=group)}
+    client.servers.return_value = {"node1": JszReport(meta_cluster=group)}
     client.change.return_value = Confirmation(success=True)
     monkeypatch.setattr(meta, "client_of", lambda _: client)
     return client

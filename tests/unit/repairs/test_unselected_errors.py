@@ -10,7 +10,7 @@ from symphony_doctor.sources.request import Request
 from symphony_doctor.testing import changed, healthy
 from symphony_doctor.workflows.check_selection import choose, load_checks
 from symphony_doctor.workflows.fix import result
-from symphony_doctor.workflows.fix.progress import Progress
+from symphony_doctor.workflows.fix.progress import RepairProgress
 from symphony_doctor.workflows.sessions import open_session
 
 
@@ -24,7 +24,7 @@ def test_a_new_error_outside_the_selection_is_named(tmp_path, monkeypatch, capsy
     session = open_session(Request(), RepairOptions(journal=tmp_path), loaded.checks)
     whole, _ = asyncio.run(session.diagnose())
     error = whole.roots[0]
-    progress = Progress(may_restart=True, has_changed=True, seen_ids=set() if is_new else {error.id})
+    progress = RepairProgress(may_restart=True, has_changed=True, seen_ids=set() if is_new else {error.id})
     report, _ = asyncio.run(session.diagnose(chosen))
     asyncio.run(result.report_result(session, progress, {}, report, chosen=chosen, shown=(), was_aborted=False))
     assert (f"outside the selection: {error.code}" in capsys.readouterr().out) == is_new

@@ -5,7 +5,7 @@ from __future__ import annotations
 from symphony_doctor.engine.explain import finding_id
 from symphony_doctor.model.command import Command
 from symphony_doctor.model.finding import EvidenceEntry, Finding, Remedy, Risk, Severity, Subject
-from symphony_doctor.model.report import CheckResult, NodeCoverage, Report, ReportedFinding, Status
+from symphony_doctor.model.report import CheckResult, CheckStatus, NodeCoverage, Report, ReportedFinding
 
 AT = 1_767_323_045.0
 """2026-01-02 03:04:05 UTC."""
@@ -18,11 +18,11 @@ ORIGIN = "symphony-doctor 0.1.0"
 
 
 def passed(*codes: str) -> tuple[CheckResult, ...]:
-    return tuple(CheckResult(code, f"rule-{code.lower()}", Status.PASSED, "", 0.25, ORIGIN) for code in codes)
+    return tuple(CheckResult(code, f"rule-{code.lower()}", CheckStatus.PASSED, "", 0.25, ORIGIN) for code in codes)
 
 
 def result(
-    code: str, name: str, status: Status, reason: str = "", *, unproven: bool = False, ms: float = 1.5
+    code: str, name: str, status: CheckStatus, reason: str = "", *, unproven: bool = False, ms: float = 1.5
 ) -> CheckResult:
     return CheckResult(code, name, status, reason, ms, ORIGIN, unproven)
 
@@ -60,7 +60,7 @@ def report(
     name: str = "symphony",
 ) -> Report:
     if results is None:
-        failed = {item.code: result(item.code, item.name, Status.FAILED) for item in findings}
+        failed = {item.code: result(item.code, item.name, CheckStatus.FAILED) for item in findings}
         results = (*failed.values(), *passed("CF001", "CF002", "RT001"))
     return Report("0.1.0", AT, name, nodes, results, findings, problems)
 

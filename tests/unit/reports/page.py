@@ -10,13 +10,13 @@ from msgspec.structs import replace
 from symphony_doctor.engine.diagnose import diagnose
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.overview import (
-    Copy,
     CopyState,
     Moment,
     MomentKind,
     NodeState,
     NodeView,
     Overview,
+    PlacedReplica,
     Placement,
     RouteState,
     RouteView,
@@ -84,7 +84,11 @@ def overview(*streams: Placement, names: tuple[str, ...] = ("node1", "node2", "n
 
 
 def placement(name: str) -> Placement:
-    copies = (Copy(CopyState.LEADER), Copy(CopyState.LAGGING, 12_345), Copy(CopyState.ABSENT))
+    copies = (
+        PlacedReplica(CopyState.LEADER),
+        PlacedReplica(CopyState.LAGGING, 12_345),
+        PlacedReplica(CopyState.ABSENT),
+    )
     return Placement(name, ACCOUNT, "alice", "file", 3, has_leader=True, copies=copies)
 
 

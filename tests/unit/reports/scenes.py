@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from symphony_doctor.model.finding import EvidenceEntry, Remedy, Risk, Severity, Subject
-from symphony_doctor.model.report import NodeCoverage, Report, ReportedFinding, Status
+from symphony_doctor.model.report import CheckStatus, NodeCoverage, Report, ReportedFinding
 
 from . import builder
 
@@ -19,9 +19,9 @@ def skipped() -> Report:
     return builder.report(
         results=(
             *builder.passed("CF001", "ID001"),
-            builder.result("JS001", "replicas-too-low", Status.SKIPPED, NO_CREDENTIALS),
-            builder.result("JS003", "replica-unhealthy", Status.SKIPPED, NO_CREDENTIALS),
-            builder.result("RT003", "route-unreachable", Status.SKIPPED, f"node3: {SILENT}", unproven=True),
+            builder.result("JS001", "replicas-too-low", CheckStatus.SKIPPED, NO_CREDENTIALS),
+            builder.result("JS003", "replica-unhealthy", CheckStatus.SKIPPED, NO_CREDENTIALS),
+            builder.result("RT003", "route-unreachable", CheckStatus.SKIPPED, f"node3: {SILENT}", unproven=True),
         ),
         nodes=(
             NodeCoverage("node1", ("files", "info"), ()),
@@ -35,7 +35,9 @@ def crashed() -> Report:
     return builder.report(
         results=(
             *builder.passed("CF001"),
-            builder.result("XX001", "custom", Status.CRASHED, "ZeroDivisionError: division by zero in divide, line 7"),
+            builder.result(
+                "XX001", "custom", CheckStatus.CRASHED, "ZeroDivisionError: division by zero in divide, line 7"
+            ),
         ),
         problems=("my_rules: cannot be imported: SyntaxError",),
     )
@@ -81,7 +83,7 @@ def hostile() -> Report:
             evidence=(EvidenceEntry(evil, evil, evil, evil),),
             remedies=(Remedy(evil, ("echo '[bold]' \x1b[31mred\x1b[0m \x07",)),),
         ),
-        results=(builder.result("XX001", "custom", Status.CRASHED, evil),),
+        results=(builder.result("XX001", "custom", CheckStatus.CRASHED, evil),),
         nodes=(NodeCoverage(evil, ("files", evil), (evil,)),),
         problems=(evil,),
         name=evil,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import strategies as st
 
 from symphony_doctor.model.finding import EvidenceEntry, Finding, Remedy, Risk, Severity, Subject
-from symphony_doctor.model.report import CheckResult, NodeCoverage, Report, ReportedFinding, Status
+from symphony_doctor.model.report import CheckResult, CheckStatus, NodeCoverage, Report, ReportedFinding
 
 from .builder import AT
 
@@ -71,7 +71,7 @@ results = st.builds(
     CheckResult,
     code=codes,
     name=names,
-    status=st.sampled_from(Status),
+    status=st.sampled_from(CheckStatus),
     reason=anything,
     duration_ms=st.floats(0, 1e6),
     origin=anything,

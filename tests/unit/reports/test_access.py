@@ -6,12 +6,12 @@ import pytest
 
 from symphony_doctor.engine.diagnose import diagnose
 from symphony_doctor.model.cluster import Cluster, Kind
-from symphony_doctor.model.evidence import Missing, State
+from symphony_doctor.model.evidence import EvidenceState, Missing
 from symphony_doctor.reports.access import access_page
 from symphony_doctor.testing import healthy, installed_checks, without
 
-DENIED = Missing(State.DENIED, "/accounts: permission denied; run as its owner or as root")
-UNASKED = Missing(State.NOT_ASKED, "no system-account credentials (--creds, --context)")
+DENIED = Missing(EvidenceState.DENIED, "/accounts: permission denied; run as its owner or as root")
+UNASKED = Missing(EvidenceState.NOT_ASKED, "no system-account credentials (--creds, --context)")
 
 
 def page(cluster: Cluster, width: int = 80) -> str:
@@ -64,7 +64,7 @@ def test_no_node_at_all() -> None:
 
 @pytest.mark.parametrize("width", [1, 40, 80, 300])
 def test_any_width_and_hostile_names(width: int) -> None:
-    cluster = without(healthy(), Kind.LOG, missing=Missing(State.UNREADABLE, "bad\x1b[31m name\nof a file"))
+    cluster = without(healthy(), Kind.LOG, missing=Missing(EvidenceState.UNREADABLE, "bad\x1b[31m name\nof a file"))
     text = page(cluster, width)
     assert "\x1b" not in text
     assert text.isascii()

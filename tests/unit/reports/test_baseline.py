@@ -9,9 +9,9 @@ import pytest
 from msgspec.structs import replace
 
 from symphony_doctor.model.finding import Severity
-from symphony_doctor.model.report import Report, Status
+from symphony_doctor.model.report import CheckStatus, Report
 from symphony_doctor.reports import FORMATS
-from symphony_doctor.reports.baseline import narrowed
+from symphony_doctor.reports.baseline import narrow_to_baseline_changes
 from symphony_doctor.reports.json_v1 import convert, schema
 
 from . import builder
@@ -23,7 +23,7 @@ WORDS = f"ERROR AC001 {FOUND.finding.title}"
 
 
 def since(before: Report, now: Report) -> Report:
-    return narrowed(now, convert(before))
+    return narrow_to_baseline_changes(now, convert(before))
 
 
 def plain(report: Report) -> str:
@@ -46,14 +46,14 @@ def test_what_was_there_is_not_shown_but_told() -> None:
 
 
 def test_what_is_gone_is_told() -> None:
-    report = since(ILL, builder.report(results=(builder.result("AC001", "x", Status.PASSED),)))
+    report = since(ILL, builder.report(results=(builder.result("AC001", "x", CheckStatus.PASSED),)))
     assert report.findings == ()
     assert "Healthy" in plain(report)
     assert f"Resolved: {WORDS}" in plain(report)
 
 
 def test_what_cannot_be_decided_any_more_is_not_gone() -> None:
-    blind = builder.report(results=(builder.result("AC001", "x", Status.SKIPPED, "no answer", unproven=True),))
+    blind = builder.report(results=(builder.result("AC001", "x", CheckStatus.SKIPPED, "no answer", unproven=True),))
     assert f"Unknown: {WORDS}" in plain(since(ILL, blind))
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from symphony_doctor.model.finding import Severity
-from symphony_doctor.model.report import Status
+from symphony_doctor.model.report import CheckStatus
 from symphony_doctor.reports.changes import change_lines
 
 from . import builder
@@ -40,7 +40,7 @@ def test_another_severity() -> None:
 
 
 def test_what_cannot_be_decided_any_more_is_not_gone() -> None:
-    blind = builder.report(results=(builder.result("AC001", "x", Status.SKIPPED, "no answer", unproven=True),))
+    blind = builder.report(results=(builder.result("AC001", "x", CheckStatus.SKIPPED, "no answer", unproven=True),))
     first, second = change_lines(ILL, blind)
     assert first == f"03:04:05 Unknown: {WORDS.removeprefix('ERROR ')}"
     assert second.startswith("03:04:05 symphony (3 nodes): No problem found")

@@ -9,9 +9,9 @@ from hypothesis import given, settings
 from msgspec.structs import replace
 
 from symphony_doctor.model.command import Command
-from symphony_doctor.model.evidence import Missing, Seen, State
+from symphony_doctor.model.evidence import EvidenceState, Missing, Seen
 from symphony_doctor.model.finding import EvidenceEntry, Remedy, Severity
-from symphony_doctor.model.overview import Copy, CopyState, Placement
+from symphony_doctor.model.overview import CopyState, PlacedReplica, Placement
 from symphony_doctor.model.report import Report
 from symphony_doctor.model.server import Running
 from symphony_doctor.reports import FORMATS
@@ -232,7 +232,7 @@ def test_of_very_many_streams_those_of_an_account_that_lie_alike_share_a_row() -
 
 
 def test_streams_that_share_a_row_may_have_several_leaders() -> None:
-    led = (Copy(CopyState.REPLICA), Copy(CopyState.LEADER), Copy(CopyState.REPLICA))
+    led = (PlacedReplica(CopyState.REPLICA), PlacedReplica(CopyState.LEADER), PlacedReplica(CopyState.REPLICA))
     leading = many(5_001)[1:]
     read = page.read(
         page.with_overview(builder.report(), page.overview(*leading, *(replace(leading[0], copies=led),) * 2))
@@ -243,7 +243,7 @@ def test_streams_that_share_a_row_may_have_several_leaders() -> None:
 
 
 def test_very_many_streams_with_the_same_problem_share_a_row() -> None:
-    down = (Copy(CopyState.LEADER), Copy(CopyState.REPLICA), Copy(CopyState.OFFLINE))
+    down = (PlacedReplica(CopyState.LEADER), PlacedReplica(CopyState.REPLICA), PlacedReplica(CopyState.OFFLINE))
     faulty = (replace(each, copies=down) for each in many(5_002)[1:])
     read = page.read(page.with_overview(builder.report(), page.overview(*faulty)))
 
@@ -260,7 +260,7 @@ def test_fewer_streams_have_a_row_each() -> None:
 
 def many(count: int) -> tuple[Placement, ...]:
     """Return so many streams of an account, all but the first healthy and alike."""
-    copies = (Copy(CopyState.LEADER), Copy(CopyState.REPLICA), Copy(CopyState.REPLICA))
+    copies = (PlacedReplica(CopyState.LEADER), PlacedReplica(CopyState.REPLICA), PlacedReplica(CopyState.REPLICA))
     healthy = (replace(page.placement(f"S{number}"), copies=copies) for number in range(count - 1))
     return page.placement("KV_jobs"), *healthy
 
@@ -285,7 +285,7 @@ def test_a_healthy_cluster_of_five_is_drawn_whole() -> None:
 
 
 def test_without_any_evidence_the_page_says_so() -> None:
-    bare = changed(healthy(1), "node1", log=Missing(State.DENIED, "not permitted"))
+    bare = changed(healthy(1), "node1", log=Missing(EvidenceState.DENIED, "not permitted"))
     assert to_html(page.of(bare))
 
     read = page.read(Report("0.1.0", 0.0, "", (), (), (), ()))

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.model.command import Command
 from symphony_doctor.model.finding import Remedy, Severity
-from symphony_doctor.model.report import NodeCoverage, Report, Status
+from symphony_doctor.model.report import CheckStatus, NodeCoverage, Report
 from symphony_doctor.model.steps import on_each
 from symphony_doctor.reports.json_v1 import schema, to_json
 
@@ -166,9 +166,9 @@ def test_steps_name_the_node_of_each_command() -> None:
 def test_the_summary_counts_and_says_which_nodes_gave_what() -> None:
     results = (
         *builder.passed("CF001", "CF002"),
-        builder.result("ID004", "wizard-per-node", Status.FAILED),
-        builder.result("JS004", "stream-leaderless", Status.SKIPPED, "node3: timed out", unproven=True),
-        builder.result("JS005", "system-bucket-missing", Status.CRASHED, "KeyError: 'x'"),
+        builder.result("ID004", "wizard-per-node", CheckStatus.FAILED),
+        builder.result("JS004", "stream-leaderless", CheckStatus.SKIPPED, "node3: timed out", unproven=True),
+        builder.result("JS005", "system-bucket-missing", CheckStatus.CRASHED, "KeyError: 'x'"),
     )
     nodes = (
         NodeCoverage("node1", ("files", "nats"), ()),

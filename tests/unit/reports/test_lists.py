@@ -13,7 +13,7 @@ from symphony_doctor.engine.diagnose import diagnose
 from symphony_doctor.engine.placements import placements_of
 from symphony_doctor.model.cluster import Cluster, Kind
 from symphony_doctor.model.configuration import Setting
-from symphony_doctor.model.evidence import Missing, Seen, State
+from symphony_doctor.model.evidence import EvidenceState, Missing, Seen
 from symphony_doctor.model.server import Running
 from symphony_doctor.reports.comparison import compare, comparison_json, list_comparison
 from symphony_doctor.reports.config_diff import (
@@ -23,11 +23,17 @@ from symphony_doctor.reports.config_diff import (
     unread_file_lines,
 )
 from symphony_doctor.reports.json_v1 import ReportV1, to_json
-from symphony_doctor.reports.stream_list import Filter, list_streams, stream_rows, streams_json, unknown_stream_lines
+from symphony_doctor.reports.stream_list import (
+    StreamListFilter,
+    list_streams,
+    stream_rows,
+    streams_json,
+    unknown_stream_lines,
+)
 from symphony_doctor.testing import USER, changed, healthy, installed_checks, stream_state, without
 
-GONE = Missing(State.DENIED, "permission denied")
-UNASKED = Missing(State.NOT_ASKED, "no network (--offline)")
+GONE = Missing(EvidenceState.DENIED, "permission denied")
+UNASKED = Missing(EvidenceState.NOT_ASKED, "no network (--offline)")
 
 
 def with_one_replica(cluster: Cluster) -> Cluster:
@@ -44,8 +50,8 @@ def with_one_replica(cluster: Cluster) -> Cluster:
     )
 
 
-def listed(cluster: Cluster, chosen: Filter | None = None) -> str:
-    return list_streams(cluster, stream_rows(cluster, placements_of(cluster), chosen or Filter()))
+def listed(cluster: Cluster, chosen: StreamListFilter | None = None) -> str:
+    return list_streams(cluster, stream_rows(cluster, placements_of(cluster), chosen or StreamListFilter()))
 
 
 def report_of(cluster: Cluster) -> ReportV1:
@@ -69,7 +75,9 @@ def test_a_stream_with_too_few_replicas_is_marked() -> None:
 @pytest.mark.parametrize("width", [80, 200])
 def test_an_offline_replica_is_named_and_not_counted_at_any_width(width: int) -> None:
     cluster = changed(healthy(), "node3", running=Seen(Running(up=False, how="refuses connections"), "node3:4222"))
-    rows = stream_rows(cluster, placements_of(cluster), Filter(names=("KV_symphony_role_assignments",), faulty=True))
+    rows = stream_rows(
+        cluster, placements_of(cluster), StreamListFilter(names=("KV_symphony_role_assignments",), faulty=True)
+    )
     lines = list_streams(cluster, rows, width=width).splitlines()
     assert max(map(len, lines)) <= width
     assert any("2 of 3" in line and "node3 (OFFLINE)" in line for line in lines), lines
@@ -78,13 +86,13 @@ def test_an_offline_replica_is_named_and_not_counted_at_any_width(width: int) ->
 @pytest.mark.parametrize(
     ("chosen", "names"),
     [
-        (Filter(faulty=True), {"KV_alone"}),
-        (Filter(names=("KV_j*",)), {"KV_jobs"}),
-        (Filter(accounts=(USER,), names=("KV_alone", "KV_jobs")), {"KV_alone", "KV_jobs"}),
-        (Filter(accounts=("nobody",)), set()),
+        (StreamListFilter(faulty=True), {"KV_alone"}),
+        (StreamListFilter(names=("KV_j*",)), {"KV_jobs"}),
+        (StreamListFilter(accounts=(USER,), names=("KV_alone", "KV_jobs")), {"KV_alone", "KV_jobs"}),
+        (StreamListFilter(accounts=("nobody",)), set()),
     ],
 )
-def test_filters(chosen: Filter, names: set[str]) -> None:
+def test_filters(chosen: StreamListFilter, names: set[str]) -> None:
     cluster = with_one_replica(healthy())
     document = json.loads("".join(streams_json(cluster, stream_rows(cluster, placements_of(cluster), chosen))))
     assert {each["name"] for each in document["streams"]} == names
@@ -92,7 +100,7 @@ def test_filters(chosen: Filter, names: set[str]) -> None:
 
 def test_streams_as_json_have_wanted_and_had() -> None:
     cluster = with_one_replica(healthy())
-    rows = stream_rows(cluster, placements_of(cluster), Filter(names=("KV_alone",)))
+    rows = stream_rows(cluster, placements_of(cluster), StreamListFilter(names=("KV_alone",)))
     (stream,) = json.loads("".join(streams_json(cluster, rows)))["streams"]
     assert (stream["replicas_wanted"], stream["replicas"]) == (3, 1)
     assert (stream["leaders"], stream["faulty"]) == (["node1"], True)

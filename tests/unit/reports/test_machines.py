@@ -17,7 +17,7 @@ from symphony_doctor import testing
 from symphony_doctor.api import Certificate, Located, Port, PortCertificate, Seen
 from symphony_doctor.engine.diagnose import diagnose
 from symphony_doctor.model.finding import EvidenceEntry, Remedy, Severity, Subject
-from symphony_doctor.model.report import NodeCoverage, Report, Status
+from symphony_doctor.model.report import CheckStatus, NodeCoverage, Report
 from symphony_doctor.reports import FORMATS
 from symphony_doctor.reports.junit import to_junit
 from symphony_doctor.reports.markdown import to_markdown, to_paste
@@ -76,9 +76,9 @@ def test_junit_counts_what_it_holds() -> None:
 
 def test_junit_is_read_by_a_parser_of_others_with_the_outcome_of_every_check() -> None:
     results = (
-        builder.result("JS001", "name", Status.FAILED),
-        builder.result("XY001", "crash", Status.CRASHED, "boom"),
-        builder.result("XY002", "skip", Status.SKIPPED, "no evidence"),
+        builder.result("JS001", "name", CheckStatus.FAILED),
+        builder.result("XY001", "crash", CheckStatus.CRASHED, "boom"),
+        builder.result("XY002", "skip", CheckStatus.SKIPPED, "no evidence"),
         *builder.passed("CF001"),
     )
     report = replace(hostile(), results=results)
@@ -108,9 +108,9 @@ def test_junit_has_commands_as_they_are() -> None:
 def test_junit_info_is_no_failure_and_a_crash_an_error() -> None:
     note = builder.found("CF005", "resolver-interval", "worth knowing", severity=Severity.INFO)
     results = (
-        builder.result("CF005", "resolver-interval", Status.FAILED),
-        builder.result("XY001", "crash", Status.CRASHED, "boom"),
-        builder.result("XY002", "skip", Status.SKIPPED, "no evidence"),
+        builder.result("CF005", "resolver-interval", CheckStatus.FAILED),
+        builder.result("XY001", "crash", CheckStatus.CRASHED, "boom"),
+        builder.result("XY002", "skip", CheckStatus.SKIPPED, "no evidence"),
     )
     found = suite(builder.report(note, results=results, problems=("rules of x: broken",)))
     assert (found.attrib["failures"], found.attrib["errors"], found.attrib["skipped"]) == ("0", "2", "1")
@@ -172,7 +172,7 @@ def test_prometheus_tells_when_certificates_and_jwts_expire() -> None:
 
 def test_prometheus_healthy_only_where_it_is_proven() -> None:
     assert series(builder.report(), "healthy") == 1
-    unproven = builder.result("RT003", "x", Status.SKIPPED, "no answer", unproven=True)
+    unproven = builder.result("RT003", "x", CheckStatus.SKIPPED, "no answer", unproven=True)
     assert series(builder.report(results=(unproven,)), "healthy") == 0
     assert series(builder.report(results=(unproven,)), "unproven") == 1
     assert series(builder.report(nodes=()), "healthy") == 0
@@ -188,7 +188,7 @@ def test_prometheus_healthy_only_where_it_is_proven() -> None:
         (BROKEN, PluginStatus.CRITICAL),
         (builder.report(nodes=()), PluginStatus.UNKNOWN),
         (
-            builder.report(results=(builder.result("A", "a", Status.SKIPPED, "x", unproven=True),)),
+            builder.report(results=(builder.result("A", "a", CheckStatus.SKIPPED, "x", unproven=True),)),
             PluginStatus.UNKNOWN,
         ),
         (builder.report(problems=("a plugin is broken",)), PluginStatus.UNKNOWN),

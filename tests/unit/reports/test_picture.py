@@ -6,13 +6,13 @@ import pytest
 from msgspec.structs import replace
 
 from symphony_doctor.model.overview import (
-    Copy,
     CopyState,
     Moment,
     MomentKind,
     NodeState,
     NodeView,
     Overview,
+    PlacedReplica,
     Placement,
     RouteState,
     RouteView,
@@ -47,7 +47,7 @@ def cluster(
 
 
 def stream(name: str, *copies: CopyState, has_leader: bool | None = True) -> Placement:
-    return Placement(name, ACCOUNT, "alice", "file", 3, has_leader, tuple(map(Copy, copies)))
+    return Placement(name, ACCOUNT, "alice", "file", 3, has_leader, tuple(map(PlacedReplica, copies)))
 
 
 def lines_of(overview: Overview) -> list[str]:
@@ -131,7 +131,7 @@ def test_hostile_names_do_not_leave_their_place() -> None:
 
 def test_streams_of_one_name_are_told_apart_by_their_accounts() -> None:
     streams = tuple(
-        Placement("KV_a", ACCOUNT, name, "file", 3, has_leader=False, copies=(Copy(CopyState.NONE),) * 2)
+        Placement("KV_a", ACCOUNT, name, "file", 3, has_leader=False, copies=(PlacedReplica(CopyState.NONE),) * 2)
         for name in ("alice", "bob")
     )
     assert "- KV_a of alice, KV_a of bob: no leader" in lines_of(cluster(2, streams=streams))

@@ -5,25 +5,25 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from symphony_doctor.engine.diagnose import diagnose
-from symphony_doctor.model.action import Step
+from symphony_doctor.model.action import ActionStep
 from symphony_doctor.model.command import Command
 from symphony_doctor.model.finding import Finding, Remedy, Risk, Severity, Subject
-from symphony_doctor.model.plan import Outcome, PlannedStep, Verdict
+from symphony_doctor.model.plan import PlannedStep, StepOutcome, StepVerdict
 from symphony_doctor.model.report import ReportedFinding
 from symphony_doctor.model.steps import on_each
-from symphony_doctor.reports.plan import afterwards_text, left_text, next_text
+from symphony_doctor.reports.plan import afterwards_text, manual_tasks_text, next_text
 from symphony_doctor.testing import healthy
 
 
 def test_only_a_step_that_was_made_leaves_commands_to_people() -> None:
     restart = on_each(("node2",), Command(("sudo", "systemctl", "restart", "symphony")))
-    step = Step("x", (), "Set cluster.name", "nats.config", (), Risk.SAFE, afterwards=restart, waits=True)
-    outcome = Outcome(PlannedStep("p-1", "f", "RT001", "wrong", step), Verdict.WRITTEN, "changed nats.config")
+    step = ActionStep("x", (), "Set cluster.name", "nats.config", (), Risk.SAFE, afterwards=restart, waits=True)
+    outcome = StepOutcome(PlannedStep("p-1", "f", "RT001", "wrong", step), StepVerdict.WRITTEN, "changed nats.config")
     assert afterwards_text((outcome,), tuple).splitlines()[1:] == [
         "    On node2:",
         "      sudo systemctl restart symphony",
     ]
-    assert afterwards_text((replace(outcome, verdict=Verdict.REFUSED),), tuple) == ""
+    assert afterwards_text((replace(outcome, verdict=StepVerdict.REFUSED),), tuple) == ""
 
 
 def test_remedies_are_not_repeated_before_the_report() -> None:
@@ -33,10 +33,10 @@ def test_remedies_are_not_repeated_before_the_report() -> None:
         for each in (plain, replace(plain, title="Stream T is full", decision="Decide whether to raise the limit"))
     )
     report = replace(diagnose((), healthy()), findings=found)
-    assert left_text(report, is_shown=True).splitlines() == [
+    assert manual_tasks_text(report, is_shown=True).splitlines() == [
         "To do by hand:", "  JS009 Stream T is full", "      Decide whether to raise the limit",
     ]  # fmt: skip
-    assert left_text(replace(report, findings=found[:1]), is_shown=True) == ""
+    assert manual_tasks_text(replace(report, findings=found[:1]), is_shown=True) == ""
 
 
 def test_a_repair_that_changed_nothing_ends_with_one_next_command() -> None:

@@ -5,7 +5,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.console.progress import ProgressBoard
 from symphony_doctor.model.evidence import Missing, Reason, Seen
-from symphony_doctor.reports.progress import Waiting, progress_lines
+from symphony_doctor.reports.progress import PendingActivity, progress_lines
 from symphony_doctor.testing import healthy
 
 NODES = {"/srv/node1": "node1", "/srv/node2": "node2"}
@@ -104,7 +104,7 @@ def test_an_interrupt_is_told() -> None:
 @pytest.mark.parametrize("size", [(80, 24), (20, 5), (10, 2), (1, 1)])
 def test_lines_fit_the_terminal(size: tuple[int, int]) -> None:
     names = {f"/srv/{at}": f"node-with-a-long-name-{at}" for at in range(50)}
-    waiting = {who: [Waiting("reading \x1b[31m" + "x" * 200, 0.0)] for who in names}
+    waiting = {who: [PendingActivity("reading \x1b[31m" + "x" * 200, 0.0)] for who in names}
     lines = progress_lines(waiting, names, {}, began=0.0, now=1.0, size=size)
 
     assert all(len(line) < max(2, size[0]) for line in lines)

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.model.finding import EvidenceEntry, Severity
 from symphony_doctor.model.judging import Mute
-from symphony_doctor.model.report import BaselineChanges, MuteResult, MuteState, NodeCoverage, Report, Status
+from symphony_doctor.model.report import BaselineChanges, CheckStatus, MuteResult, MuteState, NodeCoverage, Report
 from symphony_doctor.reports import FORMATS
 from symphony_doctor.reports.sarif import FINGERPRINT, SCHEMA, to_sarif
 
@@ -117,14 +117,14 @@ def test_rules_have_their_level_and_explanation() -> None:
 
 
 def test_what_was_not_had_is_said_and_a_crash_is_no_success() -> None:
-    skipped = builder.result("XY002", "skip", Status.SKIPPED, "no answer", unproven=True)
+    skipped = builder.result("XY002", "skip", CheckStatus.SKIPPED, "no answer", unproven=True)
     (invocation,) = run_of(builder.report(results=(skipped,)))["invocations"]
     assert invocation["executionSuccessful"] is True
     assert invocation["endTimeUtc"] == "2026-01-02T03:04:05Z"
     assert invocation["toolExecutionNotifications"] == [
         {"level": "warning", "message": {"text": "no answer"}, "associatedRule": {"id": "XY002"}}
     ]
-    crashed = builder.result("XY001", "crash", Status.CRASHED, "boom")
+    crashed = builder.result("XY001", "crash", CheckStatus.CRASHED, "boom")
     assert run_of(builder.report(results=(crashed,)))["invocations"][0]["executionSuccessful"] is False
 
 

@@ -9,7 +9,7 @@ from rich.text import Text
 from symphony_doctor.model.evidence import Missing, Reason
 from symphony_doctor.model.finding import Gap, Remedy, Risk, Severity, Subject
 from symphony_doctor.model.overview import NodeState, NodeView, Overview
-from symphony_doctor.model.report import CheckResult, NodeCoverage, Report, ReportedFinding, Status
+from symphony_doctor.model.report import CheckResult, CheckStatus, NodeCoverage, Report, ReportedFinding
 from symphony_doctor.model.steps import Doctor
 from symphony_doctor.reports.text.screen import to_screen
 
@@ -274,7 +274,9 @@ def test_one_problem_fits_a_screen_with_what_a_terminal_wraps(findings: tuple[Re
 
 def with_gaps(*gaps: Gap, unproven: bool = True) -> CheckResult:
     reason = "; ".join(gap.missing.why for gap in gaps)
-    return CheckResult("JS003", "replica-unhealthy", Status.SKIPPED, reason, 1.0, builder.ORIGIN, unproven, gaps=gaps)
+    return CheckResult(
+        "JS003", "replica-unhealthy", CheckStatus.SKIPPED, reason, 1.0, builder.ORIGIN, unproven, gaps=gaps
+    )
 
 
 def test_checks_that_a_dead_node_prevents_are_explained() -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from symphony_doctor.model.finding import Severity
-from symphony_doctor.model.report import Status
+from symphony_doctor.model.report import CheckStatus
 from symphony_doctor.reports.waiting import waiting_lines
 
 from . import builder
@@ -44,7 +44,9 @@ def test_nothing_is_said_twice() -> None:
 
 
 def test_evidence_that_is_not_in() -> None:
-    blind = builder.report(results=(builder.result("AC001", "x", Status.SKIPPED, "node2: no answer", unproven=True),))
+    blind = builder.report(
+        results=(builder.result("AC001", "x", CheckStatus.SKIPPED, "node2: no answer", unproven=True),)
+    )
     assert list(waiting_lines(None, blind, set(), set(), 3)) == [
         "still waiting, at most 3 s: missing data",
         "  missing: node2: no answer",

@@ -9,13 +9,19 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from symphony_doctor.model.copy_comparison import LASTING, Comparison, Copy, Relation, Removals
+from symphony_doctor.model.copy_comparison import (
+    PERSISTENT_RELATIONS,
+    Removals,
+    ReplicaComparison,
+    ReplicaNumbers,
+    ReplicaRelation,
+)
 from symphony_doctor.model.jetstream import StreamConfig
 
-SAME, BEHIND, LACKING, DIVERGED, UNKNOWN = Relation
+SAME, BEHIND, LACKING, DIVERGED, UNKNOWN = ReplicaRelation
 NOW = 10_000.0
 
-Pair = tuple[Copy, Copy]
+Pair = tuple[ReplicaNumbers, ReplicaNumbers]
 
 
 def removals(**settings: object) -> Removals:
@@ -31,14 +37,14 @@ QUEUE = removals(retention='"workqueue"')
 TTL = removals(allow_msg_ttl="true")
 
 
-def copy(messages: int | None, last: int, **more: object) -> Copy:
-    return replace(Copy("", last, NOW, messages, 1, is_current=True, first_at=NOW), **more)
+def copy(messages: int | None, last: int, **more: object) -> ReplicaNumbers:
+    return replace(ReplicaNumbers("", last, NOW, messages, 1, is_current=True, first_at=NOW), **more)
 
 
-def relations(kind: Removals, *samples: Pair, is_quiet: bool = False) -> tuple[Relation, ...]:
+def relations(kind: Removals, *samples: Pair, is_quiet: bool = False) -> tuple[ReplicaRelation, ...]:
     """Return the relation of the first copy to the second, and the reverse. The earlier sample comes first."""
     *before, now = ({"a": replace(one, node="a"), "b": replace(other, node="b")} for one, other in samples)
-    comparison = Comparison(now, before[0] if before else None, kind, NOW, 2.0, is_quiet)
+    comparison = ReplicaComparison(now, before[0] if before else None, kind, NOW, 2.0, is_quiet)
     return tuple(comparison.relation(*each) for each in permutations(now.values()))
 
 
@@ -83,7 +89,9 @@ def test_examples(name: str) -> None:
 
 
 @pytest.mark.parametrize(("kind", "expected"), [(PLAIN, LACKING), (AGED, UNKNOWN), (QUEUE, UNKNOWN), (TTL, UNKNOWN)])
-def test_one_sample_of_a_quiet_stream_decides_if_only_the_log_removes(kind: Removals, expected: Relation) -> None:
+def test_one_sample_of_a_quiet_stream_decides_if_only_the_log_removes(
+    kind: Removals, expected: ReplicaRelation
+) -> None:
     assert relations(kind, (GAP, WHOLE), is_quiet=True) == (expected, SAME)
 
 
@@ -94,7 +102,7 @@ def stored(kind: Removals, keys: list[int]) -> list[int]:
     return [*range(1, len(keys) + 1)][0 if kind is PLAIN else -5 :]
 
 
-def holding(sequences: list[int], last: int) -> Copy:
+def holding(sequences: list[int], last: int) -> ReplicaNumbers:
     return copy(len(sequences), last, first=min(sequences, default=last + 1))
 
 
@@ -104,7 +112,7 @@ MOMENTS = st.lists(st.integers(1, 30), min_size=4, max_size=4).map(sorted)
 
 
 @st.composite
-def any_copy(draw: st.DrawFn) -> Copy:
+def any_copy(draw: st.DrawFn) -> ReplicaNumbers:
     sequences = draw(st.lists(st.integers(1, 5), unique=True))
     found = holding(sequences, draw(st.integers(max(sequences, default=0), 6)))
     return replace(found, last_at=NOW - draw(st.sampled_from((0, 5))), is_current=draw(st.booleans()))
@@ -146,7 +154,9 @@ def test_a_divergence_is_mutual_and_a_delay_is_not(kind: Removals, samples: list
 
 
 @given(KINDS, any_copy(), any_copy())
-def test_copies_at_rest_differ_for_good_if_their_numbers_do(kind: Removals, one: Copy, other: Copy) -> None:
+def test_copies_at_rest_differ_for_good_if_their_numbers_do(
+    kind: Removals, one: ReplicaNumbers, other: ReplicaNumbers
+) -> None:
     pair = one, replace(other, last_at=one.last_at)
     found = relations(kind, pair, pair)
-    assert found == (SAME, SAME) if one.state == other.state else LASTING.intersection(found)
+    assert found == (SAME, SAME) if one.state == other.state else PERSISTENT_RELATIONS.intersection(found)

@@ -24,14 +24,14 @@ from symphony_doctor.api import (
     check,
 )
 from symphony_doctor.engine.diagnose import diagnose
-from symphony_doctor.join.stops import cannot_return
+from symphony_doctor.join.stops import refusals_of_next_start
 from symphony_doctor.model.jetstream import MetaView
 from symphony_doctor.reports.stopping import stopping_document, stopping_lines
 from symphony_doctor.safety.gate import Gate
 from symphony_doctor.safety.stopping import stopping
 from symphony_doctor.testing import changed, healthy
 from symphony_doctor.testing.parts import NOW, USER, stream_state
-from tests.support.sessions import obstacle
+from tests.support.sessions import refusal
 
 from .. import forbidding  # noqa: TID252
 
@@ -54,7 +54,7 @@ def test_all_give_the_same_objection(state, words: str) -> None:
     cluster = state("node2")
     assert stopping_document(stopping(cluster, ("node2",)))["ok"] is False
     assert words in "\n".join(stopping_lines(stopping(cluster, ("node2",)), 3))
-    assert words in obstacle(Gate(cluster), "node2", Operation.RESTART)
+    assert words in refusal(Gate(cluster), "node2", Operation.RESTART)
     remedy = printed(cluster, *EDIT_AND_RESTART)
     assert remedy.text.startswith("Do. First: Do not restart node2 yet: ")
     assert words in remedy.preconditions[0]
@@ -73,7 +73,7 @@ def test_all_give_the_same_objection(state, words: str) -> None:
     ids=["healthy", "TLS", "expires soon", "certificate of another node", "memory of another node"],
 )
 def test_a_restart_that_the_gate_allows_asks_again_when_it_is_pasted(cluster: Cluster) -> None:
-    assert obstacle(Gate(cluster), "node2", Operation.RESTART) == ""
+    assert refusal(Gate(cluster), "node2", Operation.RESTART) == ""
     _, ask, restart = printed(cluster, *EDIT_AND_RESTART).blocks
     assert (ask.lines, restart.text, restart.lines) == ((ASK,), "If that worked, on node2:", (RESTART,))
 
@@ -99,7 +99,7 @@ def test_a_certificate_that_its_own_ca_file_rejects_is_a_doubt_without_the_other
     for name in ("node1", "node3"):
         cluster = changed(cluster, name, nats_config=NOT_ASKED)
     assert stopping_document(stopping(cluster, ("node2",)))["ok"] is None
-    assert "its own CA file rejects" in obstacle(Gate(cluster), "node2", Operation.RESTART)
+    assert "its own CA file rejects" in refusal(Gate(cluster), "node2", Operation.RESTART)
 
 
 @pytest.mark.parametrize("state", [forbidding.broken_configuration, forbidding.expired_certificate])
@@ -163,10 +163,10 @@ def test_the_last_node_of_a_cluster_is_not_restarted(meta, is_refused) -> None:
 def test_no_consent_covers_a_start_on_the_store_of_another_node() -> None:
     cluster = forbidding.shared_store("node2")
     gate = Gate(cluster)
-    assert "same store as node1" in gate.veto(cluster.node("node2")).text
-    assert gate.objections(("node2",), Operation.START) == (gate.veto(cluster.node("node2")),)
-    assert cannot_return(cluster, ("node2",)) == [gate.veto(cluster.node("node2"))]
-    assert gate.veto(cluster.node("node3")) is None
+    assert "same store as node1" in gate.absolute_refusal(cluster.node("node2")).text
+    assert gate.gate_refusals(("node2",), Operation.START) == (gate.absolute_refusal(cluster.node("node2")),)
+    assert refusals_of_next_start(cluster, ("node2",)) == [gate.absolute_refusal(cluster.node("node2"))]
+    assert gate.absolute_refusal(cluster.node("node3")) is None
 
 
 def with_absent_servers(names: tuple[str, ...], *, hangs: bool, storage: str = "memory") -> Cluster:
@@ -186,7 +186,7 @@ def with_absent_servers(names: tuple[str, ...], *, hangs: bool, storage: str = "
 def test_the_restart_of_a_majority_that_hangs_names_the_streams_in_memory() -> None:
     cluster = with_absent_servers(("node2", "node3"), hangs=True)
     loss = "the messages of memory stream TASKS (unless a running replica keeps them)"
-    assert [objection.items for objection in Gate(cluster).objections(("node2",))] == [(loss,)]
+    assert [gate_refusal.items for gate_refusal in Gate(cluster).gate_refusals(("node2",))] == [(loss,)]
     remedy = printed(cluster, Restart(node="node2"))
     assert (remedy.text, remedy.risk) == (f"Do it. Cost: This loses {loss}", Risk.DESTRUCTIVE)
 
@@ -201,4 +201,4 @@ def test_the_restart_of_a_majority_that_hangs_names_the_streams_in_memory() -> N
     ids=["a minority hangs", "the memory is gone already", "a stream on disk"],
 )
 def test_other_absent_servers_have_no_memory_to_lose(cluster: Cluster) -> None:
-    assert Gate(cluster).objections(("node2",)) == ()
+    assert Gate(cluster).gate_refusals(("node2",)) == ()

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.derivation.node_files import read_config
 from symphony_doctor.model.identity import Tier
-from symphony_doctor.safety.preflight import MAX_UNCHECKED_BYTES, Change, Shortage, Verdict, preflight
+from symphony_doctor.safety.preflight import MAX_UNCHECKED_BYTES, PreflightVerdict, ReplicaChange, Shortage, preflight
 from symphony_doctor.safety.room import AccountRoom, NodeRoom, Room, Space, StreamUse
 
 MB = 2**20
@@ -30,13 +30,13 @@ def judge(
     nodes: tuple[NodeRoom, ...] = (),
     others: tuple[StreamUse, ...] = (),
     is_complete: bool = True,
-) -> tuple[Verdict, ...]:
+) -> tuple[PreflightVerdict, ...]:
     every = {each.name: each for each in (node("n1"), node("n2"), node("n3"), *nodes)}
     room = Room.of(every.values(), [AccountRoom("A", "alice", tiers, is_complete)], (*streams, *others))
-    return preflight(room, [Change(each, 3) for each in streams])
+    return preflight(room, [ReplicaChange(each, 3) for each in streams])
 
 
-def shortages(verdicts: tuple[Verdict, ...]) -> list[list[Shortage]]:
+def shortages(verdicts: tuple[PreflightVerdict, ...]) -> list[list[Shortage]]:
     return [[need.shortage for need in each.needs] for each in verdicts]
 
 
@@ -169,7 +169,7 @@ def test_the_server_avoids_a_small_node_only_for_max_bytes() -> None:
 def test_a_stream_that_keeps_its_nodes_needs_no_second_reservation() -> None:
     held = stream(max_bytes=6 * MB)
     room = Room.of([node("n1", 10 * MB, MB, 6 * MB)], [AccountRoom("A", "alice", (FREE,))], [held])
-    assert preflight(room, [Change(held, 1)])[0].fits
+    assert preflight(room, [ReplicaChange(held, 1)])[0].fits
 
 
 def test_a_stream_is_read_from_the_api() -> None:
@@ -203,8 +203,8 @@ def test_the_room_of_one_account_judges_its_streams_as_the_whole_room_does() -> 
     room = Room.of(nodes, accounts, [stream(name, size * MB, account=key) for (key, name), size in sizes.items()])
 
     rooms = room.by_account()
-    verdicts = [preflight(rooms[each.account], [Change(each, 3)])[0] for each in room.streams.values()]
+    verdicts = [preflight(rooms[each.account], [ReplicaChange(each, 3)])[0] for each in room.streams.values()]
 
-    assert verdicts == [preflight(room, [Change(each, 3)])[0] for each in room.streams.values()]
+    assert verdicts == [preflight(room, [ReplicaChange(each, 3)])[0] for each in room.streams.values()]
     assert [each.fits for each in verdicts[:4]] == [True, False, True, False]
     assert rooms["A"].streams.keys() == {("A", "fits"), ("A", "over")}

@@ -11,7 +11,7 @@ from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.jetstream import Consumer, StreamState
 from symphony_doctor.model.lookup import node_of, reported_consumers
 from symphony_doctor.reports.removal import balancer_advice, completion_lines, plan_text
-from symphony_doctor.safety.removal import Removal, Treatment, Unready, deleted_consumers, is_known, plan_removal
+from symphony_doctor.safety.removal import RemovalPlan, Treatment, Unready, deleted_consumers, is_known, plan_removal
 from symphony_doctor.testing import changed, healthy
 from symphony_doctor.testing.judging import rebuilt
 from symphony_doctor.testing.parts import USER, stream_state
@@ -28,9 +28,9 @@ def _with(cluster: Cluster, stream: StreamState) -> Cluster:
     return rebuilt(cluster, nodes)
 
 
-def _plan(cluster: Cluster, name: str, *, has_access: bool = True) -> Removal:
+def _plan(cluster: Cluster, name: str, *, has_access: bool = True) -> RemovalPlan:
     found = plan_removal(cluster, name, lambda _: has_access)
-    assert isinstance(found, Removal), found
+    assert isinstance(found, RemovalPlan), found
     return found
 
 

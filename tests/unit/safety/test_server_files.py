@@ -12,9 +12,9 @@ from symphony_doctor.model.cluster import Cluster, Kind
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.finding import Remedy, Risk
 from symphony_doctor.model.server_versions import TESTED_SERIES
-from symphony_doctor.model.steps import Aside, CopyFiles, MoveAside
+from symphony_doctor.model.steps import BackupLocation, CopyFiles, MoveAside
 from symphony_doctor.repairs.actions.procedure import parameters_of, procedure
-from symphony_doctor.safety.server_files import untested
+from symphony_doctor.safety.server_files import untested_version_refusal
 from symphony_doctor.testing import changed, healthy, without
 from tests.support.servers import NEWEST
 from tests.untidy import variants
@@ -30,7 +30,7 @@ def test_the_tested_series_are_those_of_the_live_tests() -> None:
 
 @pytest.mark.parametrize("other", ["2.9.25", "2.16.0", "3.10.1", "2.150.1", "2.15.0-RC.1", "2.15.2-dev", "2.15", ""])
 def test_one_untested_server_is_enough(other: str) -> None:
-    assert untested({"node1": "2.15.7", "node2": other}).startswith(f"node2 runs NATS {other}")
+    assert untested_version_refusal({"node1": "2.15.7", "node2": other}).startswith(f"node2 runs NATS {other}")
 
 
 def refusal(step: MoveAside | CopyFiles, cluster: Cluster) -> str:
@@ -41,10 +41,15 @@ def refusal(step: MoveAside | CopyFiles, cluster: Cluster) -> str:
 @pytest.mark.parametrize(
     ("step", "is_inside"),
     [
-        (MoveAside(_META, Aside("damaged"), node="node2"), True),
+        (MoveAside(_META, BackupLocation("damaged"), node="node2"), True),
         (CopyFiles(_META, "node2", _META, node="node1"), True),
-        (CopyFiles(Aside("storage"), "node2", "storage", (f"jetstream/{_ACCOUNT}/streams/S",), node="node2"), True),
-        (MoveAside("/srv/jetstream/accounts", Aside("/srv/jetstream/accounts"), node="node2"), False),
+        (
+            CopyFiles(
+                BackupLocation("storage"), "node2", "storage", (f"jetstream/{_ACCOUNT}/streams/S",), node="node2"
+            ),
+            True,
+        ),
+        (MoveAside("/srv/jetstream/accounts", BackupLocation("/srv/jetstream/accounts"), node="node2"), False),
         (CopyFiles("storage/jetstream", "node2", "storage/jetstream", node="node1"), False),
     ],
 )

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from symphony_doctor.model.restore_points import KeptStream, witness_of
+from symphony_doctor.model.restore_points import KeptStream, marker_file_name
 from symphony_doctor.operations import restore_points
 from symphony_doctor.operations.shell import NodeFailed, NodeShell
 from symphony_doctor.scripts import script
@@ -96,7 +96,7 @@ def test_nothing_is_discarded_through_a_link_inside_a_restore_point(node):
 
 
 def test_no_witness_is_written_through_a_link_under_its_name(node):
-    (node.store / "A/streams/ORDERS" / witness_of(str(node.point))).symlink_to(node.outside / "new")
+    (node.store / "A/streams/ORDERS" / marker_file_name(str(node.point))).symlink_to(node.outside / "new")
     streams = node.streams(node.outside)
     with pytest.raises(NodeFailed, match="exists already"):
         asyncio.run(restore_points.keep(node.shell, str(node.store), str(node.point), streams))

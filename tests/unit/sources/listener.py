@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import asyncio
 
-from symphony_doctor.sources.progress import Progress
+from symphony_doctor.sources.progress import CollectionProgress
 
 
-class Listener(Progress):
+class Listener(CollectionProgress):
     """Writes down what it is told, and sets ``stop`` at something that begins."""
 
     def __init__(self, stop_at: str = "", stop: asyncio.Event | None = None) -> None:

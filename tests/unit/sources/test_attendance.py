@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from symphony_doctor.model.evidence import Missing, State
+from symphony_doctor.model.evidence import EvidenceState, Missing
 from symphony_doctor.sources.collect import collect
 from symphony_doctor.sources.files.file_system import LOCAL
 from symphony_doctor.sources.files.read_progress import with_read_progress
@@ -152,7 +152,7 @@ def test_files_are_counted_for_those_who_listen_alone(tmp_path: Path) -> None:
 
 def test_interrupted_is_lack_of_evidence() -> None:
     assert not INTERRUPTED.is_absence
-    assert INTERRUPTED.state is State.INTERRUPTED
+    assert INTERRUPTED.state is EvidenceState.INTERRUPTED
 
 
 def test_work_that_was_cancelled_before_it_began_was_never_made() -> None:

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from symphony_doctor.model.evidence import Evidence, Missing, Seen, State
+from symphony_doctor.model.evidence import Evidence, EvidenceState, Missing, Seen
 from symphony_doctor.model.identity import Flaw
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.files.file_system import LocalFiles
@@ -40,7 +40,7 @@ class Racing(LocalFiles):
             return read_file(path, limit, where)
         data = left.pop(0)
         where = str(path)
-        return Missing(State.ABSENT, f"{where} does not exist", where) if data is None else Seen(data, where)
+        return Missing(EvidenceState.ABSENT, f"{where} does not exist", where) if data is None else Seen(data, where)
 
     def read_files(self, folder: Path | str, names: Sequence[str], limit: int) -> Iterator[Evidence[bytes]]:
         return (self.read_file(f"{folder}/{name}", limit) for name in names)
@@ -81,24 +81,24 @@ def test_a_configuration_that_is_being_written_and_can_be_read_all_the_same(dire
 def test_a_configuration_that_is_written_again_and_again(directory: Path) -> None:
     found = read(directory, Racing(symphony_config=[b"{", b"{ ", b"{  ", b"{   "]))
     assert isinstance(found.symphony_config, Missing)
-    assert found.symphony_config.state is State.CONTRADICTORY
+    assert found.symphony_config.state is EvidenceState.CONTRADICTORY
 
 
 def test_a_broken_configuration_is_broken(directory: Path) -> None:
     (directory / "symphony.config").write_text("{")
     found = read(directory, Racing())
     assert isinstance(found.symphony_config, Missing)
-    assert found.symphony_config.state is State.UNREADABLE
+    assert found.symphony_config.state is EvidenceState.UNREADABLE
 
 
 def test_a_jwt_that_is_being_written(directory: Path) -> None:
     found = read(directory, Racing(jwt=[b"", b"not"]))
     (file,) = found.account_files.get()
     assert isinstance(file.token, Flaw)
-    assert file.token.reason == State.CONTRADICTORY.value
+    assert file.token.reason == EvidenceState.CONTRADICTORY.value
     (file,) = read(directory, Racing()).account_files.get()
     assert isinstance(file.token, Flaw)
-    assert file.token.reason != State.CONTRADICTORY.value
+    assert file.token.reason != EvidenceState.CONTRADICTORY.value
 
 
 def test_a_jwt_that_is_put_in_place_of_another(directory: Path) -> None:

@@ -13,7 +13,7 @@ import pytest
 import trustme
 
 from symphony_doctor.formats.endpoints import parse_endpoint
-from symphony_doctor.model.client_path import Endpoint, Protocol, Stage
+from symphony_doctor.model.client_path import ClientEndpoint, Protocol, Stage
 from symphony_doctor.sources.channel import Channel, PathError
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.nats.credentials import Credentials
@@ -103,7 +103,7 @@ def test_a_port_that_greets_only_after_the_handshake() -> None:
 
 
 def test_urls() -> None:
-    assert parse_endpoint("Symphony.test/") == Endpoint(Protocol.HTTP, "symphony.test", 443, tls=True)
+    assert parse_endpoint("Symphony.test/") == ClientEndpoint(Protocol.HTTP, "symphony.test", 443, tls=True)
     for url in ("wss://symphony.test/ws", "http://[::1]:8080/symphony", "tls://symphony.test:4222"):
         assert parse_endpoint(url).url == url
 

@@ -13,7 +13,7 @@ from symphony_doctor.model.evidence import Missing
 from symphony_doctor.operations.shell import shell_of
 from symphony_doctor.sources.discovery.compose import find_docker
 from symphony_doctor.sources.discovery.docker import Docker, docker_of
-from symphony_doctor.sources.discovery.search import Search
+from symphony_doctor.sources.discovery.search import NodeSearch
 
 NO_DOCKER = Docker(None, {})
 
@@ -67,7 +67,7 @@ class Place:
         docker: Docker = NO_DOCKER,
         working: Path | None = None,
         variables: dict[str, str] | None = None,
-    ) -> Search:
+    ) -> NodeSearch:
         return find_docker(self.root, working or self.project, project, variables or {}, docker)
 
     def found(self, project: str = "", docker: Docker = NO_DOCKER, **variables: str) -> list[tuple[str | None, Path]]:

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen, State
+from symphony_doctor.model.evidence import Evidence, EvidenceState, Missing, Reason, Seen
 from symphony_doctor.sources.files import reading as plain_files
 from symphony_doctor.sources.files.confined_files import ConfinedFiles, local_files
 from symphony_doctor.sources.files.file_system import LOCAL
@@ -30,7 +30,7 @@ def node(tmp_path: Path) -> Path:
 
 def refused(found: Evidence[bytes] | Evidence[tuple[str, ...]]) -> None:
     assert isinstance(found, Missing)
-    assert (found.state, found.reason) == (State.DENIED, Reason.LINK_NOT_FOLLOWED)
+    assert (found.state, found.reason) == (EvidenceState.DENIED, Reason.LINK_NOT_FOLLOWED)
 
 
 @pytest.mark.parametrize("target", ["{outside}/shadow", "../outside/shadow", "/proc/self/root{outside}/shadow"])

@@ -11,7 +11,7 @@ import pytest
 from symphony_doctor.cli.paths import new_node, node_directories
 from symphony_doctor.errors import UsageError
 from symphony_doctor.model.cluster import Node
-from symphony_doctor.model.evidence import State
+from symphony_doctor.model.evidence import EvidenceState
 from symphony_doctor.operations.services import control
 from symphony_doctor.operations.shell import NodeShell
 from symphony_doctor.sources.deadline import Deadline
@@ -124,6 +124,6 @@ def test_sources_and_repairs_use_the_same_words(host: ContainerHost, tmp_path: P
 def test_failures_say_what_to_do(host: ContainerHost, printed: str, status: int, words: str) -> None:
     found = container_failure(host, host.url, printed, status)
 
-    assert found.state in {State.UNREACHABLE, State.DENIED}
+    assert found.state in {EvidenceState.UNREACHABLE, EvidenceState.DENIED}
     assert found.why.startswith(f"{host.url}: ")
     assert words in found.why

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.assemble import Scope, assemble
-from symphony_doctor.model.evidence import NOT_ASKED, Evidence, Missing, Reason, Seen, State
+from symphony_doctor.assemble import RunScope, assemble
+from symphony_doctor.model.evidence import NOT_ASKED, Evidence, EvidenceState, Missing, Reason, Seen
 from symphony_doctor.model.jetstream import JetStream
 from symphony_doctor.model.server import Ping, RouteGreeting
 from symphony_doctor.sources.contradictions import contradictions, drop_contradictions
@@ -71,7 +71,7 @@ def test_two_leaders_and_then_two_others_is_no_evidence() -> None:
     found = drop_contradictions(contradictions(three("node1", "node2", "node2")), three("node2", "node3", "node3"))
     assert seen_by(found) == [False, False, False]
     lost = [each.jetstream for each in found if isinstance(each, ServerAnswers)]
-    assert all(isinstance(each, Missing) and each.state is State.CONTRADICTORY for each in lost)
+    assert all(isinstance(each, Missing) and each.state is EvidenceState.CONTRADICTORY for each in lost)
     assert "the meta group" in repr(lost)
 
 
@@ -83,7 +83,7 @@ def test_no_leader_is_looked_at_once_more_and_then_believed() -> None:
 
 
 def test_no_leader_beside_a_silent_server_is_not_worth_another_deadline() -> None:
-    silent = answers("node3", server=Missing(State.TIMED_OUT, "VARZ was not answered in time"))
+    silent = answers("node3", server=Missing(EvidenceState.TIMED_OUT, "VARZ was not answered in time"))
     assert not contradictions([*three("", ""), silent])
     assert contradictions([*three("node1", "node2"), silent])
 
@@ -112,7 +112,7 @@ def test_a_server_that_restarts_again_tells_nothing_but_that() -> None:
     found = drop_contradictions(contradictions(with_id("NFIRST")), with_id("NSECOND"))
     (node2,) = (each for each in found if isinstance(each, ServerAnswers) and each.directory == "/node2")
     assert isinstance(node2.server, Missing)
-    assert node2.server.state is State.CONTRADICTORY
+    assert node2.server.state is EvidenceState.CONTRADICTORY
     assert isinstance(node2.greeting, Seen), "that it is up is known all the same"
     assert seen_by(found) == [True, False]
 
@@ -126,7 +126,7 @@ def other_start(way: str) -> ServerAnswers:
 
 
 def duplicates(first: list[Observation], again: list[Observation]) -> int:
-    cluster = assemble(drop_contradictions(contradictions(first), again), 0.0, Scope(credentials=True))
+    cluster = assemble(drop_contradictions(contradictions(first), again), 0.0, RunScope(credentials=True))
     return len(judge("RT004", cluster).findings)
 
 
@@ -162,7 +162,7 @@ def test_a_server_that_is_half_up() -> None:
     probe = drop_contradictions(first, half_up("NSECOND"))[2]
     assert isinstance(probe, RouteProbe)
     assert isinstance(probe.answer, Missing)
-    assert probe.answer.state is State.CONTRADICTORY
+    assert probe.answer.state is EvidenceState.CONTRADICTORY
     assert drop_contradictions(first, half_up("NFIRST")) == tuple(half_up("NFIRST")), (
         "twice the same is for the rules to judge"
     )

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.instance import Instance
-from symphony_doctor.sources.logs.limits import ReadLog
+from symphony_doctor.sources.logs.limits import LogReadResult
 from symphony_doctor.testing import log
 
 RUNNING = Instance(is_running=True, started_at=100.0)
@@ -16,7 +16,7 @@ RUNNING = Instance(is_running=True, started_at=100.0)
 def read(seconds=3.0, age=0.0, **fields):
     ended_at = time.monotonic() - age
     logs = Seen((log("node1", **fields),), "journald")
-    return ReadLog(logs, Seen(RUNNING, "/proc"), ended_at - seconds, ended_at)
+    return LogReadResult(logs, Seen(RUNNING, "/proc"), ended_at - seconds, ended_at)
 
 
 def test_only_a_slow_read_that_has_worked_is_costly():

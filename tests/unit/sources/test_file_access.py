@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.sources.files.delegating_files import DelegatingFiles
 from symphony_doctor.sources.files.file_system import LOCAL
-from symphony_doctor.sources.files.links import Entry
+from symphony_doctor.sources.files.links import PathEntry
 from symphony_doctor.sources.node.file_access import is_in_container_of_server, read_access
 
 
@@ -21,7 +21,7 @@ class OpenAbove(DelegatingFiles):
         super().__init__(LOCAL)
         self.root = root.resolve()
 
-    def entry(self, path: Path) -> Entry | None:
+    def entry(self, path: Path) -> PathEntry | None:
         found = super().entry(path)
         return replace(found, mode=found.mode | 0o111) if found and self.root.is_relative_to(path) else found
 

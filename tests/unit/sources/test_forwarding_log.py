@@ -2,7 +2,7 @@
 
 import pytest
 
-from symphony_doctor.model.evidence import Reason, State
+from symphony_doctor.model.evidence import EvidenceState, Reason
 from symphony_doctor.sources.deadline import connection_failure
 from symphony_doctor.sources.remote.forwarding_log import ForwardingLog
 
@@ -57,4 +57,4 @@ def test_a_log_in_an_unknown_form_is_no_evidence():
     log = ForwardingLog()
     log.feed(b"channel 2: open failed: connect failed: Connection refused\r\n")
 
-    assert failure(log, "node2", 4222).state is State.NOT_ASKED
+    assert failure(log, "node2", 4222).state is EvidenceState.NOT_ASKED

@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from symphony_doctor.model.evidence import Evidence, Missing, Seen, State
+from symphony_doctor.model.evidence import Evidence, EvidenceState, Missing, Seen
 from symphony_doctor.model.server import Health
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.nats import server as server_questions
@@ -46,7 +46,7 @@ def test_a_busy_server_is_asked_until_it_has_looked(times: int) -> None:
 def test_a_server_that_never_gets_to_it_is_unknown() -> None:
     found, _ = ask(*[BUSY] * 3)
     assert isinstance(found, Missing)
-    assert found.state is State.TIMED_OUT
+    assert found.state is EvidenceState.TIMED_OUT
 
 
 def test_ports_that_are_not_open_are_a_problem() -> None:

@@ -13,7 +13,7 @@ from symphony_doctor.lab.identity import create_identity, create_user_account
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
 from symphony_doctor.model.identity import Share, Token
 from symphony_doctor.model.jetstream import StreamState
-from symphony_doctor.sources.nats.in_effect import MAX_ACCOUNTS, MAX_SUBJECTS, Response, imports, unsubscribed
+from symphony_doctor.sources.nats.in_effect import MAX_ACCOUNTS, MAX_SUBJECTS, InEffectResponse, imports, unsubscribed
 from symphony_doctor.sources.node.tokens import TokenReader
 from symphony_doctor.testing import stream_state
 
@@ -23,11 +23,11 @@ class Server:
         self.responses = responses
         self.accounts = list[str]()
 
-    async def __call__(self, endpoint: str, account: str = "", **_: object) -> Evidence[Response]:
+    async def __call__(self, endpoint: str, account: str = "", **_: object) -> Evidence[InEffectResponse]:
         self.accounts.append(account)
         if endpoint not in self.responses:
             return Missing.of(Reason.NOT_ALLOWED, endpoint)
-        return Seen(msgspec.convert(self.responses[endpoint], Response), endpoint)
+        return Seen(msgspec.convert(self.responses[endpoint], InEffectResponse), endpoint)
 
 
 def stream(account: str, name: str = "KV_a") -> StreamState:

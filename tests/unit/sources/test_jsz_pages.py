@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from symphony_doctor.model.evidence import Evidence, Missing, Seen, State
+from symphony_doctor.model.evidence import Evidence, EvidenceState, Missing, Seen
 from symphony_doctor.model.identity import Flaw
 from symphony_doctor.model.jetstream import StreamState, reported_accounts
 from symphony_doctor.sources.deadline import Deadline
@@ -16,7 +16,7 @@ from symphony_doctor.sources.nats import jsz
 from symphony_doctor.sources.nats import server as server_questions
 from symphony_doctor.sources.nats.server import PAGE
 from symphony_doctor.sources.node.stream_configs import StreamConfigReader
-from symphony_doctor.sources.reading import Reading
+from symphony_doctor.sources.reading import QueryContext
 
 
 class Server:
@@ -35,7 +35,7 @@ class Server:
         limit = options["limit"]
         self.offsets.append(offset)
         if offset == self.lost_at:
-            return Missing(State.TIMED_OUT, "JSZ was not answered in time")
+            return Missing(EvidenceState.TIMED_OUT, "JSZ was not answered in time")
         details = [
             {"name": name, "id": name, "stream_detail": [{"name": f"KV_{name}"}]}
             for name in self.names[offset : offset + limit]
@@ -58,7 +58,7 @@ class OldServer(Server):
 
 def ask(server: Server) -> Evidence[Any]:
     way: Any = server
-    reading = Reading(lambda _: Flaw("", ""), StreamConfigReader(str), str)
+    reading = QueryContext(lambda _: Flaw("", ""), StreamConfigReader(str), str)
     return asyncio.run(server_questions._current_jetstream(way, "N1", reading, Deadline.after(5), "n1"))
 
 
@@ -86,7 +86,7 @@ def test_pages_that_arrived_are_kept_and_known_to_be_a_part() -> None:
     assert isinstance(found, Seen)
     assert found.value.accounts == tuple(server.names[: 2 * PAGE])
     assert found.lacking is not None
-    assert found.lacking.state is State.TIMED_OUT
+    assert found.lacking.state is EvidenceState.TIMED_OUT
     assert " 512 of 768 accounts" in found.lacking.why
     assert "within 5 s" in found.lacking.why
     assert "--timeout 20s" in found.lacking.why
@@ -96,7 +96,7 @@ def test_pages_that_arrived_are_kept_and_known_to_be_a_part() -> None:
 def test_without_the_first_page_nothing_is_known() -> None:
     found = ask(Server(3 * PAGE, lost_at=0))
     assert isinstance(found, Missing)
-    assert found.state is State.TIMED_OUT
+    assert found.state is EvidenceState.TIMED_OUT
 
 
 def test_streams_whose_replicas_were_heard_in_the_same_tenth_of_a_second_share_them() -> None:

@@ -6,22 +6,22 @@ import stat
 
 import pytest
 
-from symphony_doctor.sources.files.links import Entry, trusted_target
+from symphony_doctor.sources.files.links import PathEntry, trusted_target
 
 OWNER = 990
 OTHER = 1000
 
 
-def folder(user: int = 0, mode: int = 0o755) -> Entry:
-    return Entry(stat.S_IFDIR | mode, user, user)
+def folder(user: int = 0, mode: int = 0o755) -> PathEntry:
+    return PathEntry(stat.S_IFDIR | mode, user, user)
 
 
-def file(user: int = 0, mode: int = 0o644, group: int = 0) -> Entry:
-    return Entry(stat.S_IFREG | mode, user, group)
+def file(user: int = 0, mode: int = 0o644, group: int = 0) -> PathEntry:
+    return PathEntry(stat.S_IFREG | mode, user, group)
 
 
-def link(target: str, user: int) -> Entry:
-    return Entry(stat.S_IFLNK | 0o777, user, user, target)
+def link(target: str, user: int) -> PathEntry:
+    return PathEntry(stat.S_IFLNK | 0o777, user, user, target)
 
 
 MACHINE = {
@@ -58,7 +58,7 @@ MACHINE = {
     ],
 )
 def test_a_link_is_followed_only_if_it_gives_no_user_more_than_they_have(
-    directory: Entry, entry: Entry, expected: str | None
+    directory: PathEntry, entry: PathEntry, expected: str | None
 ) -> None:
     entries = MACHINE | {"/node": directory, "/node/link": entry}
     assert trusted_target("/node/link", "/node", entries.get) == expected

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from symphony_doctor.model.evidence import Evidence, Missing, Seen, State
+from symphony_doctor.model.evidence import Evidence, EvidenceState, Missing, Seen
 from symphony_doctor.model.load_balancer import Balancing
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.load_balancer import FILE_LIMIT, MAX_FILES, collect
@@ -134,9 +134,9 @@ def test_too_many_includes_are_refused(tmp_path: Path) -> None:
 
 
 def test_a_file_that_is_not_there_or_empty(tmp_path: Path) -> None:
-    assert missing(tmp_path / "none").state is State.ABSENT
+    assert missing(tmp_path / "none").state is EvidenceState.ABSENT
     empty = missing(written(tmp_path / "empty", ""))
-    assert empty.state is State.UNREADABLE
+    assert empty.state is EvidenceState.UNREADABLE
     assert f"{tmp_path}/empty:1:1: expected an nginx or HAProxy configuration" in empty.why
 
 
@@ -144,4 +144,4 @@ def test_a_deadline_that_is_over(tmp_path: Path) -> None:
     path = written(tmp_path / "nginx.conf", "server { }")
     found = asyncio.run(collect(path, str, Deadline.after(0))).balancer.content
     assert isinstance(found, Missing)
-    assert found.state is State.TIMED_OUT
+    assert found.state is EvidenceState.TIMED_OUT

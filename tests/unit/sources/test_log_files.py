@@ -13,12 +13,12 @@ from pathlib import Path
 
 import pytest
 
-from symphony_doctor.model.evidence import Evidence, Missing, Seen, State
+from symphony_doctor.model.evidence import Evidence, EvidenceState, Missing, Seen
 from symphony_doctor.model.log import Log
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.logs import files as log_files
 from symphony_doctor.sources.logs import parts as log_parts
-from symphony_doctor.sources.logs.files import BUDGET, locate, read, rotated
+from symphony_doctor.sources.logs.files import BUDGET, locate, read, rotated_files
 
 WAIT = "JetStream system temporarily unavailable"
 
@@ -50,12 +50,12 @@ def test_rotated_files_are_read_oldest_first(tmp_path: Path) -> None:
     (tmp_path / "nats.log.2026.11.25.10.00.01.123456789").write_text(line(25))
     (tmp_path / "nats.logs").write_text(line(0))
     (tmp_path / "nats.log.bak").write_text(line(0))
-    assert [path.name for path in rotated(current)] == [
+    assert [path.name for path in rotated_files(current)] == [
         "nats.log.2026.11.25.10.00.01.123456789",
         "nats.log.1",
         "nats.log.2.gz",
     ]
-    log = one(current, *rotated(current))
+    log = one(current, *rotated_files(current))
     assert totals(log) == [4]
     assert log.events[0].first_at is not None
     assert log.events[0].last_at is not None
@@ -66,7 +66,7 @@ def test_rotated_files_are_read_oldest_first(tmp_path: Path) -> None:
 def test_numbers_count_as_numbers(tmp_path: Path) -> None:
     for number in (1, 2, 10):
         (tmp_path / f"nats.log.{number}").write_text(line(number))
-    assert [path.suffix for path in rotated(tmp_path / "nats.log")] == [".1", ".2", ".10"]
+    assert [path.suffix for path in rotated_files(tmp_path / "nats.log")] == [".1", ".2", ".10"]
 
 
 def test_a_packed_file_that_is_cut_off_gives_what_is_there(tmp_path: Path) -> None:
@@ -207,7 +207,7 @@ def test_what_is_no_log_is_said_to_be_none(tmp_path: Path, content: bytes) -> No
     path.write_bytes(content)
     found = read_files(path)
     assert isinstance(found, Missing)
-    assert found.state is State.UNREADABLE
+    assert found.state is EvidenceState.UNREADABLE
     assert "Expected the log of nats-server" in found.why
 
 
@@ -215,7 +215,7 @@ def test_an_empty_log_tells_nothing(tmp_path: Path) -> None:
     (tmp_path / "nats.log").touch()
     found = read_files(tmp_path / "nats.log")
     assert isinstance(found, Missing)
-    assert found.state is State.NOT_ASKED
+    assert found.state is EvidenceState.NOT_ASKED
 
 
 def test_a_fifo_is_not_waited_for(tmp_path: Path) -> None:

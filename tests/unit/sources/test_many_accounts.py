@@ -12,7 +12,7 @@ import pytest
 from msgspec.structs import replace
 
 from symphony_doctor.cli.login import LoginOptions
-from symphony_doctor.cli.request import Target, request_of
+from symphony_doctor.cli.request import ClusterOptions, request_of
 from symphony_doctor.lab import identity
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.sources.deadline import Deadline, run_in_thread
@@ -23,7 +23,7 @@ from symphony_doctor.sources.node.stream_configs import StreamConfigReader
 from symphony_doctor.sources.node.tokens import TokenReader
 from symphony_doctor.sources.observation import ServerAnswers
 from symphony_doctor.sources.pacing import Pacer
-from symphony_doctor.sources.reading import Reading
+from symphony_doctor.sources.reading import QueryContext
 from tests.support import virtual_time
 
 
@@ -97,7 +97,7 @@ def test_a_resolver_sends_its_jwts_only_if_they_differ_from_those_read(read, wal
             yield from ((0, b"KEY%d|%s" % each) for each in enumerate(held))
         yield 1, b""
 
-    reading = Reading(reader, StreamConfigReader(str), str, known_accounts=reader.accounts)
+    reading = QueryContext(reader, StreamConfigReader(str), str, known_accounts=reader.accounts)
     pack = virtual_time.run(fetch_pack(connection("a", respond), reading, Deadline.after(600)))
     assert (set(pack.tokens.value), len(walked)) == (set(map(reader, held)), walks)
 
@@ -114,7 +114,7 @@ def test_the_default_timeout_grows_with_the_accounts(reported, read, seconds):
 
 @pytest.mark.parametrize(("timeout", "extends"), [(None, True), (5.0, False)])
 def test_a_timeout_of_the_user_does_not_grow(timeout, extends):
-    request = request_of(Target(LoginOptions(servers=("127.0.0.1:1",)), timeout, no_inventory=True))
+    request = request_of(ClusterOptions(LoginOptions(servers=("127.0.0.1:1",)), timeout, no_inventory=True))
     assert (request.seconds, request.extends_timeout) == (5, extends)
 
 

@@ -8,16 +8,16 @@ from unittest import mock
 
 import pytest
 
-from symphony_doctor.formats.nats.nkey import Kind, create_seed
+from symphony_doctor.formats.nats.nkey import NkeyKind, create_seed
 from symphony_doctor.model.accounts import AccountFile
-from symphony_doctor.model.evidence import Missing, Seen, State
+from symphony_doctor.model.evidence import EvidenceState, Missing, Seen
 from symphony_doctor.model.identity import Flaw
 from symphony_doctor.model.jetstream import StreamDirectory
 from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.name_redaction import without_secrets
 from symphony_doctor.sources.observation import NodeFiles, Snapshot
 
-LOST = Missing(State.ABSENT, "not there")
+LOST = Missing(EvidenceState.ABSENT, "not there")
 
 
 def snapshot(*streams: str, file: str = "A.jwt") -> Snapshot:
@@ -30,7 +30,7 @@ def snapshot(*streams: str, file: str = "A.jwt") -> Snapshot:
 @pytest.mark.parametrize("spelt", [str, str.lower, lambda seed: seed.encode().hex(), lambda seed: f"KV_{seed}"])
 def test_a_secret_in_a_name_is_masked_wherever_the_name_stands(spelt: Callable[[str], str]) -> None:
     secrets = Secrets(bytes(32))
-    seed = create_seed(Kind.ACCOUNT)
+    seed = create_seed(NkeyKind.ACCOUNT)
     secrets.fingerprint(seed)
     name = spelt(seed)
     for seen in (snapshot("KV_a", name), snapshot("KV_a", file=f"{name}.jwt")):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from pathlib import Path
 
-from symphony_doctor.model.evidence import Missing, State
+from symphony_doctor.model.evidence import EvidenceState, Missing
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.node_hosts import NodeHosts, node_hosts
 from symphony_doctor.sources.remote.files import RemoteFiles
@@ -22,7 +22,7 @@ def test_only_a_host_that_was_lost_is_connected_to_again() -> None:
             assert hosts.files(NODE) is first
 
             assert isinstance(first, RemoteFiles)
-            first.lost = Missing(State.UNREACHABLE, "the connection was lost")
+            first.lost = Missing(EvidenceState.UNREACHABLE, "the connection was lost")
             await hosts.reconnect()
             assert hosts.files(NODE) is not first
 

@@ -12,16 +12,16 @@ from typing import TypeVar
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.assemble import Scope, assemble
+from symphony_doctor.assemble import RunScope, assemble
 from symphony_doctor.engine.diagnose import diagnose
 from symphony_doctor.formats.nats import jwt_make, nkey
-from symphony_doctor.formats.nats.nkey import Kind, create_seed
+from symphony_doctor.formats.nats.nkey import NkeyKind, create_seed
 from symphony_doctor.lab.identity import create_identity
 from symphony_doctor.lab.layout import NodeAddress, write_node
 from symphony_doctor.model.cluster import Cluster
-from symphony_doctor.model.evidence import Evidence, Missing, Seen, State
+from symphony_doctor.model.evidence import Evidence, EvidenceState, Missing, Seen
 from symphony_doctor.model.identity import Token
-from symphony_doctor.model.report import Status
+from symphony_doctor.model.report import CheckStatus
 from symphony_doctor.reports._verdict import verdict
 from symphony_doctor.sources.collect import collect as collect_all
 from symphony_doctor.sources.deadline import Deadline, run_in_thread
@@ -31,7 +31,7 @@ from symphony_doctor.sources.node.directory import NodeDirectory, NodeReader
 from symphony_doctor.sources.node.stream_configs import StreamConfigReader
 from symphony_doctor.sources.node.tokens import TokenReader
 from symphony_doctor.sources.observation import NodeFiles
-from symphony_doctor.sources.progress import Progress, ProgressControl
+from symphony_doctor.sources.progress import CollectionProgress, ProgressControl
 from symphony_doctor.sources.request import Request
 from symphony_doctor.testing import judge
 from symphony_doctor.workflows.check_selection import load_checks
@@ -102,7 +102,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Path:
     folder = tmp_path_factory.mktemp("cluster")
     identity = create_identity()
     addresses = tuple(NodeAddress(name, 4222 + at, 9222 + at, 6222 + at, 8080 + at) for at, name in enumerate(NODES))
-    seeds = sorted((create_seed(Kind.ACCOUNT) for _ in range(ACCOUNTS)), key=nkey.public_of_seed)
+    seeds = sorted((create_seed(NkeyKind.ACCOUNT) for _ in range(ACCOUNTS)), key=nkey.public_of_seed)
     tokens = {}
     for at, seed in enumerate(seeds):
         key = nkey.public_of_seed(seed)
@@ -141,7 +141,7 @@ def read(directory: Path, of: LocalFiles, *, seconds: float = 60.0) -> NodeFiles
 
 def assembled(cluster: Path, **of: LocalFiles) -> Cluster:
     found = [read(cluster / name, of.get(name, LocalFiles())) for name in NODES]
-    return assemble(found, 1_790_001_000.0, Scope(network=False))
+    return assemble(found, 1_790_001_000.0, RunScope(network=False))
 
 
 def lacking(evidence: Evidence[object]) -> Missing:
@@ -170,14 +170,14 @@ def test_accounts_and_streams_are_not_read_where_only_configurations_are_wanted(
     assert isinstance(found, NodeFiles)
     assert all(map(is_whole, (found.nats_config, found.symphony_config)))
     data = (found.account_files, found.stream_directories, found.store)
-    assert [each.state for each in data if isinstance(each, Missing)] == [State.NOT_ASKED] * 3
+    assert [each.state for each in data if isinstance(each, Missing)] == [EvidenceState.NOT_ASKED] * 3
 
 
 def test_accounts_that_were_read_when_the_time_was_over(cluster: Path, keys: list[str]) -> None:
     found = read(cluster / "node1", Late(f"{keys[5]}.jwt"))
     assert all(map(is_whole, (found.nats_config, found.symphony_config, found.store, found.stream_directories)))
     why = lacking(found.account_files)
-    assert why.state is State.TIMED_OUT
+    assert why.state is EvidenceState.TIMED_OUT
     assert why.why.startswith("5 of 12 account JWTs")
     assert "within 5 s; use --timeout 20s" in why.why
     files = found.account_files.get()
@@ -210,7 +210,7 @@ def test_a_part_that_does_not_respond_costs_that_part(cluster: Path, silent: str
     found = read(cluster / "node1", Late(silent))
     parts = ("nats_config", "symphony_config", "account_files", "stream_directories", "store")
     assert {part for part in parts if not is_whole(getattr(found, part))} == lost
-    assert {getattr(found, part).state for part in lost} == {State.TIMED_OUT}
+    assert {getattr(found, part).state for part in lost} == {EvidenceState.TIMED_OUT}
 
 
 def test_a_jwt_that_does_not_respond_costs_that_jwt(cluster: Path, keys: list[str]) -> None:
@@ -261,7 +261,7 @@ def test_a_jwt_that_may_not_be_read_is_neither_broken_nor_right(cluster: Path, k
     class Refusing(Silent):
         def read_file(self, path: Path | str, limit: int, where: str | None = None) -> Evidence[bytes]:
             if str(path).endswith(f"{keys[3]}.jwt"):
-                return Missing(State.DENIED, "permission denied", str(path))
+                return Missing(EvidenceState.DENIED, "permission denied", str(path))
             return super().read_file(path, limit, where)
 
     seen = assembled(cluster, node2=Refusing())
@@ -269,7 +269,7 @@ def test_a_jwt_that_may_not_be_read_is_neither_broken_nor_right(cluster: Path, k
     assert outcome.findings == ()
     assert outcome.result.reason.startswith("node2: 1 of 12 account JWTs")
     assert outcome.result.reason.endswith("permission denied")
-    assert judge("AC001", seen).result.status is Status.PASSED
+    assert judge("AC001", seen).result.status is CheckStatus.PASSED
 
 
 def test_configurations_differ_and_there_are_too_many_accounts(cluster: Path, keys: list[str]) -> None:
@@ -279,7 +279,7 @@ def test_configurations_differ_and_there_are_too_many_accounts(cluster: Path, ke
     assert [finding.title for finding in outcome.findings] == ["resolver.allow_delete in nats.config differs on node2"]
     assert outcome.result.reason == ""
     # the names are known of all: that no account is missing is certain
-    assert judge("AC001", seen).result.status is Status.PASSED
+    assert judge("AC001", seen).result.status is CheckStatus.PASSED
 
 
 @pytest.mark.quick_cases(2)
@@ -290,7 +290,7 @@ def test_what_was_read_in_part_proves_nothing_against_a_healthy_cluster(
     seen = assembled(cluster, node2=Late(f"{keys[3]}.jwt", f"{keys[3]}/streams/KV_b/meta.inf"))
     outcome = judge(code, seen)
     assert outcome.findings == ()
-    assert outcome.result.status is Status.SKIPPED
+    assert outcome.result.status is CheckStatus.SKIPPED
     assert "node2: " in outcome.result.reason
     assert "3 of 12 account" in outcome.result.reason
     assert outcome.result.unproven
@@ -326,7 +326,7 @@ def test_an_interrupt_shows_what_was_read(cluster: Path) -> None:
     stop = asyncio.Event()
     go_on = threading.Event()
 
-    class Stopping(Progress):
+    class Stopping(CollectionProgress):
         """Interrupts once some files were read, and lets no more be read."""
 
         def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
@@ -358,7 +358,7 @@ def test_an_interrupt_shows_what_was_read(cluster: Path) -> None:
             each.unlink()
     assert isinstance(found.nats_config, Seen)
     why = lacking(found.account_files)
-    assert why.state is State.INTERRUPTED
+    assert why.state is EvidenceState.INTERRUPTED
     assert "of 112 account JWTs" in why.why
     assert "before the interrupt" in why.why
 

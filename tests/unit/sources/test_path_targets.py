@@ -14,7 +14,7 @@ from symphony_doctor.model.evidence import Missing, Reason
 from symphony_doctor.model.load_balancer import Service
 from symphony_doctor.sources.discovery.container import AddressMap
 from symphony_doctor.sources.nats import session
-from symphony_doctor.sources.path_targets import Target, find_targets
+from symphony_doctor.sources.path_targets import ClientTarget, find_targets
 from symphony_doctor.testing import changed, healthy
 from symphony_doctor.testing.load_balancers import behind, page_examples
 
@@ -27,7 +27,7 @@ PAGE = page_examples(
 ).replace("listen 443;", "listen 443 ssl;")
 
 
-def targets(cluster: Cluster, *urls: str, here: Container[str] = ()) -> list[Target]:
+def targets(cluster: Cluster, *urls: str, here: Container[str] = ()) -> list[ClientTarget]:
     return find_targets(cluster, [parse_endpoint(each) for each in urls], AddressMap(), here)
 
 
@@ -37,7 +37,7 @@ def public(text: str, *urls: str, here: Container[str] = ()) -> list[tuple[str, 
     return [
         (each.endpoint.url, each.address or each.endpoint.host)
         for each in found
-        if each.source is PathSource.PROXY_FILE and each.obstacle is None
+        if each.source is PathSource.PROXY_FILE and each.blocker is None
     ]
 
 

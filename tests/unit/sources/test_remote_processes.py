@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from symphony_doctor.model.evidence import Missing, Seen, State
+from symphony_doctor.model.evidence import EvidenceState, Missing, Seen
 from symphony_doctor.model.server import CpuThrottling, DiskWaits, MemoryUse
 from symphony_doctor.sources.host.machine import LocalMachine
 from symphony_doctor.sources.host.process_pressure import ProcessPressure, local_pressure, remote_pressure
@@ -55,7 +55,7 @@ def test_a_process_that_does_not_name_its_directory_counts_by_its_pid() -> None:
 
 
 def test_a_host_without_a_report() -> None:
-    late = Missing(State.TIMED_OUT, "late")
+    late = Missing(EvidenceState.TIMED_OUT, "late")
     waits = remote_pressure(late, NODE)
     assert waits.disk is waits.cpu is waits.memory is late
 

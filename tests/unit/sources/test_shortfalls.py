@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from symphony_doctor.sources.nats.shortfalls import Counts, shortfalls
+from symphony_doctor.sources.nats.shortfalls import RemovalCounts, shortfalls
 
 
-def reading(*removed: int, acknowledged: int) -> Counts:
-    return Counts(dict(zip("ABC", removed, strict=False)), acknowledged)
+def reading(*removed: int, acknowledged: int) -> RemovalCounts:
+    return RemovalCounts(dict(zip("ABC", removed, strict=False)), acknowledged)
 
 
 @pytest.mark.parametrize(
@@ -21,5 +21,7 @@ def reading(*removed: int, acknowledged: int) -> Counts:
         pytest.param(reading(acknowledged=100), {}, id="no other replica responds"),
     ],
 )
-def test_a_replica_lacks_what_a_consumer_needs_and_another_replica_has(later: Counts, expected: dict[str, int]) -> None:
+def test_a_replica_lacks_what_a_consumer_needs_and_another_replica_has(
+    later: RemovalCounts, expected: dict[str, int]
+) -> None:
     assert shortfalls(reading(100, 100, 102, acknowledged=100), later) == expected

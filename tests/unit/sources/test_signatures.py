@@ -7,18 +7,18 @@ from pathlib import Path
 import pytest
 
 from symphony_doctor.formats.nats import jwt_make, nkey
-from symphony_doctor.formats.nats.nkey import Kind
+from symphony_doctor.formats.nats.nkey import NkeyKind
 from symphony_doctor.model.accounts import AccountFile
 from symphony_doctor.model.identity import Token
 from symphony_doctor.sources.files.file_system import LOCAL
 from symphony_doctor.sources.node.accounts import ResolverDirectory
 from symphony_doctor.sources.node.tokens import TokenReader
 
-OPERATOR = nkey.encode_seed(Kind.OPERATOR, bytes(range(32)))
+OPERATOR = nkey.encode_seed(NkeyKind.OPERATOR, bytes(range(32)))
 
 
 def account(number: int) -> tuple[str, str]:
-    key = nkey.public_of_seed(nkey.encode_seed(Kind.ACCOUNT, number.to_bytes(32)))
+    key = nkey.public_of_seed(nkey.encode_seed(NkeyKind.ACCOUNT, number.to_bytes(32)))
     return key, jwt_make.encode(jwt_make.account_claims(key, "user"), OPERATOR, issued_at=1_790_000_000)
 
 

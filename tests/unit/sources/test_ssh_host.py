@@ -8,7 +8,7 @@ import pytest
 
 from symphony_doctor.cli.paths import node_directories
 from symphony_doctor.errors import UsageError
-from symphony_doctor.model.evidence import State
+from symphony_doctor.model.evidence import EvidenceState
 from symphony_doctor.sources.discovery.container import AddressMap
 from symphony_doctor.sources.remote import session as ssh_words
 from symphony_doctor.sources.remote.host import SshHost, SshUrlError, parse
@@ -79,23 +79,27 @@ def test_one_directory_of_a_host_is_one_node(tmp_path: Path) -> None:
     ("said", "status", "state", "words"),
     [
         ("@ WARNING: REMOTE HOST IDENTIFICATION HAS CHANGED! @\nHost key verification failed.", 255,
-         State.UNREACHABLE, "Find out which. Only then run `ssh-keygen -R '[n2]:2222'`"),
-        ("Host key verification failed.", 255, State.UNREACHABLE, "Connect once with `ssh -p 2222 op@n2` and compare"),
-        ("op@n2: Permission denied (publickey).", 255, State.UNREACHABLE, "SSH authentication failed"),
-        ("ssh: Could not resolve hostname n2: Name or service not known", 255, State.UNREACHABLE, "does not resolve"),
-        ("ssh: connect to host n2 port 2222: Connection refused", 255, State.UNREACHABLE, "the SSH port refuses"),
-        ("ssh: connect to host n2 port 2222: Connection timed out", 255, State.TIMED_OUT, "timed out while connecting"),
-        ("Connection to 10.0.0.2 port 2222 timed out", 255, State.TIMED_OUT, "timed out while connecting"),
-        ("sudo: a password is required", 1, State.UNREACHABLE, "sudo requires a password"),
-        ("sudo: sorry, you must have a tty to run sudo", 1, State.UNREACHABLE, "!requiretty"),
-        ("op is not in the sudoers file.", 1, State.UNREACHABLE, "does not let this user run sh as root"),
-        ("sh: 1: exec: sudo: not found", 127, State.UNREACHABLE, "sudo is not installed"),
-        ("sh: not found", 127, State.UNREACHABLE, "no POSIX shell"),
-        ("client_loop: send disconnect: Broken pipe", 255, State.UNREACHABLE, "the connection was lost"),
-        ("", None, State.UNREACHABLE, "the connection was lost. Try"),
+         EvidenceState.UNREACHABLE, "Find out which. Only then run `ssh-keygen -R '[n2]:2222'`"),
+        ("Host key verification failed.", 255,
+         EvidenceState.UNREACHABLE, "Connect once with `ssh -p 2222 op@n2` and compare"),
+        ("op@n2: Permission denied (publickey).", 255, EvidenceState.UNREACHABLE, "SSH authentication failed"),
+        ("ssh: Could not resolve hostname n2: Name or service not known", 255,
+         EvidenceState.UNREACHABLE, "does not resolve"),
+        ("ssh: connect to host n2 port 2222: Connection refused", 255,
+         EvidenceState.UNREACHABLE, "the SSH port refuses"),
+        ("ssh: connect to host n2 port 2222: Connection timed out", 255,
+         EvidenceState.TIMED_OUT, "timed out while connecting"),
+        ("Connection to 10.0.0.2 port 2222 timed out", 255, EvidenceState.TIMED_OUT, "timed out while connecting"),
+        ("sudo: a password is required", 1, EvidenceState.UNREACHABLE, "sudo requires a password"),
+        ("sudo: sorry, you must have a tty to run sudo", 1, EvidenceState.UNREACHABLE, "!requiretty"),
+        ("op is not in the sudoers file.", 1, EvidenceState.UNREACHABLE, "does not let this user run sh as root"),
+        ("sh: 1: exec: sudo: not found", 127, EvidenceState.UNREACHABLE, "sudo is not installed"),
+        ("sh: not found", 127, EvidenceState.UNREACHABLE, "no POSIX shell"),
+        ("client_loop: send disconnect: Broken pipe", 255, EvidenceState.UNREACHABLE, "the connection was lost"),
+        ("", None, EvidenceState.UNREACHABLE, "the connection was lost. Try"),
     ],
 )  # fmt: skip
-def test_what_ssh_says_becomes_one_line(said: str, status: int | None, state: State, words: str) -> None:
+def test_what_ssh_says_becomes_one_line(said: str, status: int | None, state: EvidenceState, words: str) -> None:
     found = ssh_words.connection_failure(HOST, "ssh://op@n2:2222/opt", said.encode(), status)
 
     assert found.state is state

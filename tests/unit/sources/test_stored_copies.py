@@ -75,7 +75,7 @@ class Stores:
 @pytest.fixture
 def stores(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Stores:
     made = Stores(tmp_path)
-    monkeypatch.setattr(effort.Effort, "pause", lambda _, seconds: seconds and made.between())
+    monkeypatch.setattr(effort.VerificationEffort, "pause", lambda _, seconds: seconds and made.between())
     return made
 
 
@@ -282,7 +282,7 @@ def test_progress_shows_the_bytes_and_the_stream(stores: Stores) -> None:
 def test_the_rate_makes_each_block_wait_for_its_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
     now = [0.0]
     monkeypatch.setattr(threading.Event, "wait", lambda _, seconds: now.append(now[-1] + seconds))
-    paced = effort.Effort(Verification(rate=1000), NO_PROGRESS, lambda: now[-1])
+    paced = effort.VerificationEffort(Verification(rate=1000), NO_PROGRESS, lambda: now[-1])
     paced.spend(NAME, 3000)
     now.append(now[-1] + 1)
     paced.spend(NAME, 2000)
@@ -290,7 +290,7 @@ def test_the_rate_makes_each_block_wait_for_its_bytes(monkeypatch: pytest.Monkey
 
 
 def test_a_stopped_verification_reads_no_further_block() -> None:
-    paced = effort.Effort(ALL, NO_PROGRESS)
+    paced = effort.VerificationEffort(ALL, NO_PROGRESS)
     paced.stop()
     with pytest.raises(effort.StoppedError):
         paced.spend(NAME, 1)

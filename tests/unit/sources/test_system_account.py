@@ -8,7 +8,7 @@ from typing import Any, cast
 
 import pytest
 
-from symphony_doctor.model.evidence import Seen, State
+from symphony_doctor.model.evidence import EvidenceState, Seen
 from symphony_doctor.model.server import Greeting
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.nats import connection as system_account
@@ -19,7 +19,7 @@ from symphony_doctor.sources.nats.server import PAGE
 from symphony_doctor.sources.node.stream_configs import StreamConfigReader
 from symphony_doctor.sources.node.tokens import TokenReader
 from symphony_doctor.sources.observation import ServerAnswers
-from symphony_doctor.sources.reading import Reading
+from symphony_doctor.sources.reading import QueryContext
 
 INFO = {"server_id": "NONE", "server_name": "node1", "version": "2.10.26", "max_payload": 1048576, "headers": True}
 ANSWER = json.dumps({"server": {"name": "node2", "id": "NTWO"}, "data": {"user": "U", "account": "A"}}).encode()
@@ -153,7 +153,7 @@ class Endless:
 def test_a_server_with_pages_without_end_is_ended_by_the_deadline() -> None:
     greeting = Greeting("n", "NONE", "", "", jetstream=True, auth_required=True, tls_required=False, connect_urls=())
     way = Connection(cast("Any", Endless()), "h:4222", greeting, "A", Credentials(label="x"))
-    reading = Reading(TokenReader(), StreamConfigReader(str), str)
+    reading = QueryContext(TokenReader(), StreamConfigReader(str), str)
 
     async def ask() -> ServerAnswers:
         return await server_questions.ask(way, "NONE", reading, Deadline.after(0.1), lambda _: None)
@@ -161,5 +161,5 @@ def test_a_server_with_pages_without_end_is_ended_by_the_deadline() -> None:
     found = asyncio.run(ask()).jetstream
     assert isinstance(found, Seen)
     assert found.lacking is not None
-    assert found.lacking.state is State.TIMED_OUT
+    assert found.lacking.state is EvidenceState.TIMED_OUT
     assert found.lacking.why.startswith("only the streams of ")

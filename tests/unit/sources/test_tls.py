@@ -11,7 +11,7 @@ import pytest
 import trustme
 
 from symphony_doctor.model.certificate import Certificate, Port
-from symphony_doctor.model.evidence import Evidence, Missing, Seen, State
+from symphony_doctor.model.evidence import Evidence, EvidenceState, Missing, Seen
 from symphony_doctor.sources import ports
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.nats import info, tls
@@ -113,7 +113,7 @@ def test_a_route_port_in_plain() -> None:
     assert isinstance(found.greeting, Seen)
     assert (found.greeting.value.tls, found.greeting.value.server_name) == (False, "n1")
     assert isinstance(found.certificate, Missing)
-    assert found.certificate.state is State.ABSENT
+    assert found.certificate.state is EvidenceState.ABSENT
 
 
 def test_a_port_that_speaks_tls_but_not_nats(authority: trustme.CA) -> None:
@@ -125,7 +125,7 @@ def test_a_port_that_speaks_tls_but_not_nats(authority: trustme.CA) -> None:
 
 def test_a_short_silence_after_the_handshake_does_not_show_what_a_port_is(authority: trustme.CA) -> None:
     found = asked(say(b""), greet_route(1.5), context(authority))
-    assert found.greeting.state is State.TIMED_OUT
+    assert found.greeting.state is EvidenceState.TIMED_OUT
     assert "after the TLS handshake" in why(found.greeting)
 
 
@@ -181,11 +181,11 @@ def test_an_old_handshake_that_shows_nothing_is_a_reason(authority: trustme.CA) 
         context(authority, mutual=True, newest=ssl.TLSVersion.TLSv1_2),
     )
     assert isinstance(found, Missing)
-    assert found.state in {State.UNREADABLE, State.UNREACHABLE}
+    assert found.state in {EvidenceState.UNREADABLE, EvidenceState.UNREACHABLE}
 
 
 def interface(port: int) -> Awaitable[object]:
-    return ports.certificate_of(ports.Asked(HOST, port, Port.UI, "dir"), Deadline.after(2))
+    return ports.certificate_of(ports.CertificatePort(HOST, port, Port.UI, "dir"), Deadline.after(2))
 
 
 def certificate_of(probe: object) -> Evidence[Certificate]:
@@ -198,7 +198,7 @@ def test_a_ui_port_in_plain_http_has_no_certificate() -> None:
     """Its health is not what is asked here: 503 is plain HTTP too."""
     found = certificate_of(asked(say(b"HTTP/1.1 503 Service Unavailable\r\n\r\n", stay=False), interface))
     assert isinstance(found, Missing)
-    assert found.state is State.ABSENT
+    assert found.state is EvidenceState.ABSENT
 
 
 def test_a_ui_port_with_tls_shows_its_certificate(authority: trustme.CA) -> None:

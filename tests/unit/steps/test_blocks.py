@@ -8,11 +8,11 @@ from pathlib import Path
 
 import pytest
 
-from symphony_doctor.model.blocks import Block, blocks_of
+from symphony_doctor.model.blocks import CommandBlock, blocks_of
 from symphony_doctor.model.command import EDITOR, Command
 
 
-def blocks(*commands: Command) -> tuple[Block, ...]:
+def blocks(*commands: Command) -> tuple[CommandBlock, ...]:
     return blocks_of(commands, in_order=True)
 
 
@@ -63,14 +63,14 @@ def test_each_host_has_its_own_block_and_hosts_with_the_same_commands_share_one(
     assert blocks(
         touch("a", "n1", comment="1. Stop"), touch("a", "n2", comment="1. Stop"), touch("b"), touch("c", "n3")
     ) == (
-        Block("On n1 and n2: 1. Stop", ("touch a",)),
-        Block("If that worked, on this machine:", ("touch b",)),
-        Block("If that worked, on n3:", ("touch c",)),
+        CommandBlock("On n1 and n2: 1. Stop", ("touch a",)),
+        CommandBlock("If that worked, on this machine:", ("touch b",)),
+        CommandBlock("If that worked, on n3:", ("touch c",)),
     )
 
 
 def test_commands_for_the_node_of_this_machine_join_those_of_the_doctor() -> None:
-    assert blocks(touch("a"), touch("b", "n1", is_here=True)) == (Block("", ("touch a &&", "touch b")),)
+    assert blocks(touch("a"), touch("b", "n1", is_here=True)) == (CommandBlock("", ("touch a &&", "touch b")),)
 
 
 def test_another_account_needs_other_credentials() -> None:

@@ -10,7 +10,7 @@ from symphony_doctor.model.command import paste_lines
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.kubernetes import ContainerExit, Pod, PodMount
 from symphony_doctor.model.steps import AnyStep, CopyFiles, Inspect, Move, NodePath, Restart, Start, Stop, on_each
-from symphony_doctor.steps.render import Renderer
+from symphony_doctor.steps.render import RemedyRenderer
 from symphony_doctor.testing import NOW, changed, healthy
 
 STOP, START, RESTART = (each(node="node1") for each in (Stop, Start, Restart))
@@ -29,7 +29,7 @@ def containers(namespace: str, workload: str = "StatefulSet symphony") -> Cluste
 
 
 def lines(cluster: Cluster, *commands: AnyStep) -> tuple[str, ...]:
-    return paste_lines(Renderer(cluster).commands(commands), in_order=True)
+    return paste_lines(RemedyRenderer(cluster).commands(commands), in_order=True)
 
 
 @pytest.mark.parametrize("namespace", ["", "prod"])
@@ -38,7 +38,7 @@ def test_a_move_out_of_a_volume_withholds_the_whole_remedy(namespace: str, paths
     commands = (STOP, Move(*paths, node="node1"), START)
     (line,) = lines(containers(namespace), *commands)
     assert line.startswith("# No commands: ")
-    assert "not on a persistent volume" in Renderer(containers(namespace)).obstacle(commands)
+    assert "not on a persistent volume" in RemedyRenderer(containers(namespace)).refusal(commands)
 
 
 def test_a_copy_between_containers_needs_no_ssh() -> None:

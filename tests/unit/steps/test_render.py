@@ -8,30 +8,32 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.legacy.commands import typed
+from symphony_doctor.legacy.commands import to_typed_steps
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import EDITOR, EXPORT_CREDENTIALS, Command, Operation, SettingChange, paste_lines
 from symphony_doctor.model.configuration import Setting
 from symphony_doctor.model.evidence import NOT_ASKED, Seen
 from symphony_doctor.model.kubernetes import Pod, PodMount
-from symphony_doctor.model.steps import Aside, CopyConfiguration, CopyFiles, MoveAside
+from symphony_doctor.model.steps import BackupLocation, CopyConfiguration, CopyFiles, MoveAside
 from symphony_doctor.sources.request import Request
-from symphony_doctor.steps.render import Renderer
-from symphony_doctor.steps.surroundings import Access, Surroundings
+from symphony_doctor.steps.render import RemedyRenderer
+from symphony_doctor.steps.surroundings import NatsCliAccess, Surroundings
 from symphony_doctor.testing import changed, healthy
 from symphony_doctor.workflows.diagnose import options_of
 
-ACCESS = Access("n1:4222", ("--tlsca", "/ca.pem"), ("--creds", "/sys.creds"))
+ACCESS = NatsCliAccess("n1:4222", ("--tlsca", "/ca.pem"), ("--creds", "/sys.creds"))
 OPTIONS = ("--node", "/n1", "--tlsca", "/ca.pem", "--creds", "/sys.creds")
 CLUSTER = healthy(3)
 STORE = "/opt/symphony/storage"
 
 
 def printed(steps, cluster: Cluster = CLUSTER, **surroundings) -> tuple[str, ...]:
-    return paste_lines(Renderer(cluster, Surroundings(**surroundings)).commands(typed(steps)), in_order=False)
+    return paste_lines(
+        RemedyRenderer(cluster, Surroundings(**surroundings)).commands(to_typed_steps(steps)), in_order=False
+    )
 
 
-def lines(*commands: Command, access: Access = ACCESS, cluster: Cluster = CLUSTER) -> tuple[str, ...]:
+def lines(*commands: Command, access: NatsCliAccess = ACCESS, cluster: Cluster = CLUSTER) -> tuple[str, ...]:
     return printed(commands, cluster, access=access, options=OPTIONS)
 
 
@@ -98,7 +100,7 @@ def test_a_command_of_the_doctor_looks_at_the_same_nodes() -> None:
 
 def test_without_any_server_commands_stay_as_they_are() -> None:
     silent = replace(CLUSTER, nodes=tuple(replace(node, greeting=NOT_ASKED) for node in CLUSTER.nodes))
-    assert lines(Command(("nats", "server", "list")), access=Access(), cluster=silent) == ("nats server list",)
+    assert lines(Command(("nats", "server", "list")), access=NatsCliAccess(), cluster=silent) == ("nats server list",)
 
 
 def test_a_command_for_one_server_alone_keeps_it() -> None:
@@ -278,7 +280,7 @@ def test_a_configuration_in_an_unknown_directory_is_copied_by_a_person() -> None
 
 
 def test_each_report_moves_a_directory_to_a_new_name() -> None:
-    step = MoveAside("storage", Aside("storage"), node="node2")
+    step = MoveAside("storage", BackupLocation("storage"), node="node2")
     (_, first), (_, second) = (printed((step,), replace(on_hosts(), observed_at=at)) for at in (0.0, 60.0))
     assert first == "sudo mv -T /opt/symphony/storage /opt/symphony/storage.before-19700101-000000"
     assert second == first.replace("000000", "000100")
@@ -297,5 +299,5 @@ def test_a_copy_to_another_host_fails_if_its_first_half_does() -> None:
      ("lab/disk", "/here/lab/disk"), ("/data", "/data")],
 )  # fmt: skip
 def test_paths_of_a_node_that_was_named_by_a_relative_path_are_printed_in_full(path: str, full: str) -> None:
-    _, line = printed((MoveAside(path, Aside(path), node="node1"),), first_in("lab/n1"), here="/here")
+    _, line = printed((MoveAside(path, BackupLocation(path), node="node1"),), first_in("lab/n1"), here="/here")
     assert line.startswith(f"sudo mv -T {full} {full}.before-")

@@ -6,7 +6,7 @@ from symphony_doctor.legacy.commands import with_procedure
 from symphony_doctor.model.finding import Finding, Remedy, Risk, Severity, Subject, with_precondition
 from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.model.steps import Edit, Move, Nats, OkToStop, Restart, on_each
-from symphony_doctor.steps.render import Renderer
+from symphony_doctor.steps.render import RemedyRenderer
 from symphony_doctor.steps.shared_restart import share_restart
 from symphony_doctor.testing import healthy
 
@@ -33,7 +33,7 @@ def shared(*remedies: Remedy, causes: tuple[str | None, ...] = ()) -> list[Remed
         for number, remedy in enumerate(remedies)
     )
     report = share_restart(Report("0.1.0", 0.0, "c", (), (), findings, ()))
-    return [Renderer(healthy()).remedies(found.finding)[0] for found in report.findings]
+    return [RemedyRenderer(healthy()).remedies(found.finding)[0] for found in report.findings]
 
 
 def test_one_restart_of_each_node_comes_with_the_last_change() -> None:

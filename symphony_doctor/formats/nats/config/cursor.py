@@ -9,7 +9,7 @@ from typing import Final, NoReturn
 from msgspec import Struct
 
 from symphony_doctor.formats.patterns import lazy_pattern
-from symphony_doctor.formats.position import FormatError, Position
+from symphony_doctor.formats.position import FilePosition, FormatError
 
 COMMENT: Final = re.compile(r"(?:#|//)[^\r\n]*")
 WHITE: Final = r"\t-\r \x85\xa0\u1680\u2000-\u200a\u2028\u2029\u202f\u205f\u3000"
@@ -25,7 +25,7 @@ def decoded(data: bytes) -> str:
     return text if text.isascii() else _BYTE.sub("\ufffd", text)
 
 
-class Token(Struct, frozen=True):
+class LexerToken(Struct, frozen=True):
     """A token: its text without quotes and escapes, and its span ``[start:end]``."""
 
     kind: str
@@ -44,10 +44,10 @@ class Cursor:
         self._line_starts = [0, *(match.end() for match in re.finditer("\n", text))]
         self.offset = 0
 
-    def position(self, offset: int) -> Position:
+    def position(self, offset: int) -> FilePosition:
         """Return line and column of an offset."""
         line = bisect_right(self._line_starts, offset)
-        return Position(self.file, line - 1 + self._first_line, offset - self._line_starts[line - 1] + 1)
+        return FilePosition(self.file, line - 1 + self._first_line, offset - self._line_starts[line - 1] + 1)
 
     def fail(self, expected: str, offset: int | None = None) -> NoReturn:
         """Raise ``FormatError`` at an offset, by default the current one. The error never quotes a value."""
@@ -75,6 +75,6 @@ class Cursor:
         """Return the next character, the empty string at the end."""
         return self.text[self.offset] if self.offset < len(self.text) else ""
 
-    def token(self, kind: str, value: str, offset: int) -> Token:
+    def token(self, kind: str, value: str, offset: int) -> LexerToken:
         """Return the token from ``offset`` to the current position."""
-        return Token(kind, value, offset, self.offset)
+        return LexerToken(kind, value, offset, self.offset)

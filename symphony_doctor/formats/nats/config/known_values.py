@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from symphony_doctor.formats.secrets.harmless import Block, Shape, every
+from symphony_doctor.formats.secrets.harmless import SettingGroup, Shape, every
 
 _FLAG = Shape.FLAG
 _NUMBER = Shape.NUMBER
@@ -27,12 +27,12 @@ _PORT = Shape.PORT
 _PUBLIC = Shape.PUBLIC
 
 
-_SUBJECTS: Final = Block(every(_NAME, "allow deny"), plain=_NAME)
-_PERMISSIONS: Final = Block(
+_SUBJECTS: Final = SettingGroup(every(_NAME, "allow deny"), plain=_NAME)
+_PERMISSIONS: Final = SettingGroup(
     {
         **every(_SUBJECTS, "publish pub import subscribe sub export"),
         **every(
-            Block(
+            SettingGroup(
                 {
                     **every(_NUMBER, "max max_msgs max_messages max_responses"),
                     **every(_DURATION, "expires expiration ttl"),
@@ -43,9 +43,11 @@ _PERMISSIONS: Final = Block(
         ),
     }
 )
-_COMPRESSION: Final = Block({"mode": _WORD, **every(_DURATION, "rtt_thresholds thresholds rtts rtt")}, plain=_WORD)
+_COMPRESSION: Final = SettingGroup(
+    {"mode": _WORD, **every(_DURATION, "rtt_thresholds thresholds rtts rtt")}, plain=_WORD
+)
 _CERTIFICATE: Final = every(_PATH, "cert_file key_file")
-_TLS: Final = Block(
+_TLS: Final = SettingGroup(
     {
         **_CERTIFICATE,
         "ca_file": _PATH,
@@ -60,9 +62,9 @@ _TLS: Final = Block(
         "pinned_certs": Shape.DIGEST,
         **every(_WORD, "cert_store cert_match_by"),
         **every(_NAME, "cert_match ca_certs_match"),
-        **every(Block(_CERTIFICATE), "certs certificates"),
+        **every(SettingGroup(_CERTIFICATE), "certs certificates"),
         "min_version": Shape.VERSION,
-        "ocsp_peer": Block(
+        "ocsp_peer": SettingGroup(
             {
                 **every(_FLAG, "verify warn_only unknown_is_good allow_when_ca_unreachable"),
                 **every(_DURATION, "ca_timeout allowed_clockskew cache_ttl_when_next_update_unset"),
@@ -73,17 +75,17 @@ _TLS: Final = Block(
 )
 _LISTEN: Final = {"listen": _ADDRESS, "port": _PORT, **every(_ADDRESS, "host net advertise"), "tls": _TLS}
 _DEADLINES: Final = {"write_deadline": _DURATION, "write_timeout": _WORD}
-_ONLY_TIMEOUT: Final = Block({"timeout": _DURATION})
+_ONLY_TIMEOUT: Final = SettingGroup({"timeout": _DURATION})
 """An `authorization` whose users and passwords are masked."""
-_MAPPINGS: Final = Block(
+_MAPPINGS: Final = SettingGroup(
     {},
-    each=Block(
+    each=SettingGroup(
         {**every(_NAME, "destination dest cluster"), "weight": _NUMBER},
         plain=_NAME,
     ),
 )
 
-_CLUSTER: Final = Block(
+_CLUSTER: Final = SettingGroup(
     {
         **_LISTEN,
         **_DEADLINES,
@@ -97,14 +99,16 @@ _CLUSTER: Final = Block(
         "ping_interval": _DURATION,
     }
 )
-_JETSTREAM_LIMITS: Final = Block(
+_JETSTREAM_LIMITS: Final = SettingGroup(
     {
         **every(_NUMBER, "max_ack_pending max_ha_assets max_request_batch default_max_consumers"),
         "duplicate_window": _DURATION,
-        "batch": Block({**every(_NUMBER, "max_inflight_per_stream max_inflight_total max_msgs"), "timeout": _DURATION}),
+        "batch": SettingGroup(
+            {**every(_NUMBER, "max_inflight_per_stream max_inflight_total max_msgs"), "timeout": _DURATION}
+        ),
     }
 )
-_JETSTREAM: Final = Block(
+_JETSTREAM: Final = SettingGroup(
     {
         **every(_PATH, "store store_dir storedir"),
         **every(_DURATION, "sync sync_interval"),
@@ -117,12 +121,12 @@ _JETSTREAM: Final = Block(
         **every(_NAME, "domain unique_tag extension_hint"),
         "cipher": Shape.CIPHER,
         "limits": _JETSTREAM_LIMITS,
-        "tpm": Block({"keys_file": _PATH, "pcr": _NUMBER, "cipher": Shape.CIPHER}),
+        "tpm": SettingGroup({"keys_file": _PATH, "pcr": _NUMBER, "cipher": Shape.CIPHER}),
         **every(_NUMBER, "max_buffered_msgs request_queue_limit info_queue_limit meta_compact max_concurrent_io"),
     },
     plain=_FLAG,
 )
-_WEBSOCKET: Final = Block(
+_WEBSOCKET: Final = SettingGroup(
     {
         **_LISTEN,
         **every(_FLAG, "no_tls same_origin compress compression"),
@@ -133,7 +137,7 @@ _WEBSOCKET: Final = Block(
         **every(_NAME, "jwt_cookie user_cookie pass_cookie token_cookie no_auth_user"),
     }
 )
-_MQTT: Final = Block(
+_MQTT: Final = SettingGroup(
     {
         **_LISTEN,
         **every(_ONLY_TIMEOUT, "authorization authentication"),
@@ -146,7 +150,7 @@ _MQTT: Final = Block(
         **every(_FLAG, "consumer_memory_storage reject_qos2_publish downgrade_qos2_subscribe"),
     }
 )
-_GATEWAY: Final = Block(
+_GATEWAY: Final = SettingGroup(
     {
         **_LISTEN,
         **_DEADLINES,
@@ -154,10 +158,10 @@ _GATEWAY: Final = Block(
         "authorization": _ONLY_TIMEOUT,
         "connect_retries": _NUMBER,
         **every(_FLAG, "connect_backoff reject_unknown reject_unknown_cluster"),
-        "gateways": Block({"name": _NAME, "tls": _TLS, **every(_ADDRESS, "url urls")}),
+        "gateways": SettingGroup({"name": _NAME, "tls": _TLS, **every(_ADDRESS, "url urls")}),
     }
 )
-_REMOTE: Final = Block(
+_REMOTE: Final = SettingGroup(
     {
         **every(_ADDRESS, "url urls"),
         **every(_NAME, "account local deny_imports deny_import deny_exports deny_export"),
@@ -171,10 +175,10 @@ _REMOTE: Final = Block(
         ),
         **every(_DURATION, "jetstream_cluster_migrate js_cluster_migrate first_info_timeout dial_timeout"),
         "compression": _COMPRESSION,
-        "proxy": Block({"url": _ADDRESS, "timeout": _DURATION}),
+        "proxy": SettingGroup({"url": _ADDRESS, "timeout": _DURATION}),
     }
 )
-_LEAFNODES: Final = Block(
+_LEAFNODES: Final = SettingGroup(
     {
         **_LISTEN,
         **_DEADLINES,
@@ -187,24 +191,24 @@ _LEAFNODES: Final = Block(
         "compression": _COMPRESSION,
     }
 )
-_SHARED: Final = Block({**every(_NAME, "account subject")}, plain=_NAME)
-_ACCOUNT: Final = Block(
+_SHARED: Final = SettingGroup({**every(_NAME, "account subject")}, plain=_NAME)
+_ACCOUNT: Final = SettingGroup(
     {
         "nkey": _PUBLIC,
-        "imports": Block(
+        "imports": SettingGroup(
             {**every(_SHARED, "stream service"), **every(_NAME, "prefix to"), **every(_FLAG, "share allow_trace")}
         ),
-        "exports": Block(
+        "exports": SettingGroup(
             {
                 **every(_NAME, "stream service accounts"),
                 **every(_WORD, "response response_type"),
                 **every(_DURATION, "threshold response_threshold response_max_time response_time"),
-                "latency": Block({"sampling": _NUMBER, "subject": _NAME}, plain=_NAME),
+                "latency": SettingGroup({"sampling": _NUMBER, "subject": _NAME}, plain=_NAME),
                 "account_token_position": _NUMBER,
                 "allow_trace": _FLAG,
             }
         ),
-        "jetstream": Block(
+        "jetstream": SettingGroup(
             {
                 **every(
                     _SIZE,
@@ -219,16 +223,16 @@ _ACCOUNT: Final = Block(
         ),
         "default_permissions": _PERMISSIONS,
         **every(_MAPPINGS, "mappings maps"),
-        "limits": Block(
+        "limits": SettingGroup(
             every(
                 _SIZE,
                 "max_connections max_conn max_subscriptions max_subs max_payload max_pay max_leafnodes max_leafs",
             )
         ),
-        **every(Block({"dest": _NAME, "sampling": _NUMBER}, plain=_NAME), "msg_trace trace_dest"),
+        **every(SettingGroup({"dest": _NAME, "sampling": _NUMBER}, plain=_NAME), "msg_trace trace_dest"),
     }
 )
-_RESOLVER: Final = Block(
+_RESOLVER: Final = SettingGroup(
     {
         "dir": _PATH,
         "type": _WORD,
@@ -239,7 +243,7 @@ _RESOLVER: Final = Block(
     plain=_ADDRESS,
 )
 
-OPTIONS: Final = Block(
+OPTIONS: Final = SettingGroup(
     {
         **_LISTEN,
         **_DEADLINES,
@@ -262,13 +266,13 @@ OPTIONS: Final = Block(
         ),
         **every(_DURATION, "ping_interval lame_duck_duration lame_duck_grace_period"),
         **every(_MAPPINGS, "mappings maps"),
-        "accounts": Block({}, each=_ACCOUNT),
-        "authorization": Block(
+        "accounts": SettingGroup({}, each=_ACCOUNT),
+        "authorization": SettingGroup(
             {
                 "timeout": _DURATION,
                 **every(_PERMISSIONS, "default_permission default_permissions permissions"),
                 **every(
-                    Block({"issuer": _PUBLIC, **every(_NAME, "account acc allowed_accounts")}),
+                    SettingGroup({"issuer": _PUBLIC, **every(_NAME, "account acc allowed_accounts")}),
                     "auth_callout auth_hook",
                 ),
                 "proxy_required": _FLAG,
@@ -278,21 +282,21 @@ OPTIONS: Final = Block(
         "gateway": _GATEWAY,
         **every(_LEAFNODES, "leaf leafnode leafnodes"),
         "jetstream": _JETSTREAM,
-        "ocsp": Block({"mode": _WORD, **every(_ADDRESS, "urls url")}, plain=_FLAG),
-        "ocsp_cache": Block(
+        "ocsp": SettingGroup({"mode": _WORD, **every(_ADDRESS, "urls url")}, plain=_FLAG),
+        "ocsp_cache": SettingGroup(
             {"type": _WORD, "local_store": _PATH, "preserve_revoked": _FLAG, "save_interval": _DURATION}, plain=_FLAG
         ),
         # the path of a file, or the JWT itself, which is public
         **every(_PATH, "operator operators roots root root_operators root_operator"),
         **every(_RESOLVER, "resolver account_resolver accounts_resolver"),
         "resolver_tls": _TLS,
-        "resolver_preload": Block({}, each=_PUBLIC),
+        "resolver_preload": SettingGroup({}, each=_PUBLIC),
         **every(_PUBLIC, "resolver_pinned_accounts trusted trusted_keys"),
         **every(_WEBSOCKET, "websocket ws"),
         "mqtt": _MQTT,
-        "feature_flags": Block({}, each=_FLAG),
-        "default_js_domain": Block({}, each=_NAME),
-        "proxies": Block({"trusted": Block(every(_PUBLIC, "key public_key"))}),
+        "feature_flags": SettingGroup({}, each=_FLAG),
+        "default_js_domain": SettingGroup({}, each=_NAME),
+        "proxies": SettingGroup({"trusted": SettingGroup(every(_PUBLIC, "key public_key"))}),
     }
 )
 

@@ -11,7 +11,7 @@ import re
 from collections.abc import Generator, Iterator
 from typing import Final
 
-from symphony_doctor.formats.nats.config.cursor import BLANK, COMMENT, SPACE, WHITE, Cursor, Token
+from symphony_doctor.formats.nats.config.cursor import BLANK, COMMENT, SPACE, WHITE, Cursor, LexerToken
 from symphony_doctor.formats.nats.config.scalars import (
     read_bare,
     read_block,
@@ -37,7 +37,7 @@ _KEY_AFTER_SLASH: Final = lazy_pattern(f".[^{WHITE}=:]*", re.DOTALL)
 _INCLUDE_VALUE: Final = lazy_pattern(r"'([^']*)'|\"([^\"]*)\"|(?![\[{(\\\d'\"-])([^ \t\r\n;}']*)'?")
 
 
-class Source(Cursor):
+class ConfigLexer(Cursor):
     """The tokenizer for one file.
 
     Its methods share ``levels``, the stack of what is open at the current offset: ``top`` for the file, ``braces`` for
@@ -47,7 +47,7 @@ class Source(Cursor):
     _is_value_complete = True
     """False if the last value has only opened a map or an array."""
 
-    def tokens(self) -> Iterator[Token]:
+    def tokens(self) -> Iterator[LexerToken]:
         """Yield the tokens; raise ``FormatError`` where the server would refuse the text."""
         levels = ["top"]
         has_more = True
@@ -59,7 +59,7 @@ class Source(Cursor):
             else:
                 has_more = yield from self._read_top_item(levels)
 
-    def _read_top_item(self, levels: list[str]) -> Generator[Token, None, bool]:
+    def _read_top_item(self, levels: list[str]) -> Generator[LexerToken, None, bool]:
         """Yield the tokens of the next setting at the top level, and return false at the end of the file.
 
         A file can be enclosed in braces, as JSON is. Such a brace only changes ``levels``, the stack of open blocks.
@@ -135,7 +135,7 @@ class Source(Cursor):
             if self.peek() != "}":
                 self.fail("a closing brace '}'")
 
-    def _read_map_item(self, levels: list[str]) -> Iterator[Token]:
+    def _read_map_item(self, levels: list[str]) -> Iterator[LexerToken]:
         """Yield the tokens of the next setting in a map, or the token for the map's closing brace.
 
         If the value opens another map or an array, later calls read its content, and the separator after it.
@@ -165,7 +165,7 @@ class Source(Cursor):
         elif self.peek() != closing:
             self.fail(expected)
 
-    def _read_array_item(self, levels: list[str]) -> Iterator[Token]:
+    def _read_array_item(self, levels: list[str]) -> Iterator[LexerToken]:
         """Yield the token of the next value in an array, or the token for the array's closing bracket.
 
         If the value opens a map or another array, later calls read its content, and the separator after it.
@@ -196,7 +196,7 @@ class Source(Cursor):
         else:
             self._finish_top_value(levels)
 
-    def _read_key_and_value(self, levels: list[str], *, in_map: bool) -> Iterator[Token]:
+    def _read_key_and_value(self, levels: list[str], *, in_map: bool) -> Iterator[LexerToken]:
         """Yield a key and the first token of its value, or one token for an ``include``.
 
         The ``=`` or ``:`` between them is optional. Only in a map, the value may begin on the line after that sign.
@@ -220,7 +220,7 @@ class Source(Cursor):
         yield key
         yield from self._read_value(levels)
 
-    def _read_last_key_without_value(self, key: Token, *, has_sign: bool) -> Iterator[Token]:
+    def _read_last_key_without_value(self, key: LexerToken, *, has_sign: bool) -> Iterator[LexerToken]:
         """Handle a top-level key after which the file ends, as the server does.
 
         If ``=`` or ``:`` follows the key, its value is the empty string. Otherwise the file is invalid, unless the
@@ -232,7 +232,7 @@ class Source(Cursor):
         elif key.text != "}":
             self.fail("a value")
 
-    def _read_key(self, *, in_map: bool) -> tuple[Token, bool]:
+    def _read_key(self, *, in_map: bool) -> tuple[LexerToken, bool]:
         """Consume a key. Return its token, and whether it was in quotes."""
         start = self.offset
         character = self.peek()
@@ -253,7 +253,7 @@ class Source(Cursor):
         key = match[0][1:-1] if is_quoted else match[0]
         return self.token("KEY", key, start), is_quoted
 
-    def _read_include(self) -> Token:
+    def _read_include(self) -> LexerToken:
         """Consume the path after the word ``include``, which must be on the same line, and return its token."""
         self._skip_once(BLANK)
         start = self.offset
@@ -265,7 +265,7 @@ class Source(Cursor):
         single_quoted, double_quoted, bare = match.groups()
         return self.token("INCLUDE", single_quoted or double_quoted or bare or "", start)
 
-    def _read_value(self, levels: list[str]) -> Iterator[Token]:
+    def _read_value(self, levels: list[str]) -> Iterator[LexerToken]:
         """Yield the token of a scalar, or the token that opens a map or an array. The first character decides.
 
         An opening bracket also pushes a level on ``levels``, the stack of open blocks. The value then stays incomplete

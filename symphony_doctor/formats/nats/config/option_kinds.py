@@ -309,7 +309,7 @@ def _connection_types(value: Value) -> Expectation:
     return "STANDARD, WEBSOCKET, LEAFNODE, MQTT or another type of connection"
 
 
-def _public_key(kind: nkey.Kind) -> Kind:
+def _public_key(kind: nkey.NkeyKind) -> Kind:
     """Expect the public key of an nkey."""
 
     def judge(value: Value) -> Expectation:
@@ -336,7 +336,7 @@ def _mappings(value: Value) -> Expectation:
 def _operator_keys(value: Value) -> Expectation:
     items = value.items if isinstance(value, Array) else (value,)
     keys = [scalar(item) for item in items if not isinstance(item, Unknown)]
-    are_valid = all(isinstance(key, str) and nkey.is_public(key, nkey.Kind.OPERATOR) for key in keys)
+    are_valid = all(isinstance(key, str) and nkey.is_public(key, nkey.NkeyKind.OPERATOR) for key in keys)
     return None if are_valid else "public keys of operators"
 
 
@@ -455,7 +455,7 @@ _LOGIN: Final[Mapping[str, Kind]] = {
 }  # fmt: skip
 
 _LEAF_AUTHORIZATION: Final[Mapping[str, Kind]] = {
-    "user": _text, "username": _text, "pass": _text, "password": _text, "nkey": _public_key(nkey.Kind.USER),
+    "user": _text, "username": _text, "pass": _text, "password": _text, "nkey": _public_key(nkey.NkeyKind.USER),
     "timeout": _timeout, "users": _maps, "account": _text, "proxy_required": _flag,
 }  # fmt: skip
 
@@ -501,7 +501,8 @@ _MQTT: Final[Mapping[str, Kind]] = {
 }  # fmt: skip
 
 ACCOUNT: Final[Mapping[str, Kind]] = {
-    "nkey": _public_key(nkey.Kind.ACCOUNT), "imports": _maps, "exports": _maps, "jetstream": _jetstream, "users": _maps,
+    "nkey": _public_key(nkey.NkeyKind.ACCOUNT), "imports": _maps, "exports": _maps, "jetstream": _jetstream,
+    "users": _maps,
     "default_permissions": _map, "mappings": _mappings, "maps": _mappings, "limits": _map, "msg_trace": _text_or_map,
     "trace_dest": _text_or_map,
 }  # fmt: skip

@@ -20,7 +20,7 @@ from symphony_doctor.formats.nats.config.option_kinds import (
     scalar,
 )
 from symphony_doctor.formats.nats.config.tree import Array, Entry, Map, Scalar, Unknown, Value, has_unknown, one_or_many
-from symphony_doctor.formats.position import Position
+from symphony_doctor.formats.position import FilePosition
 from symphony_doctor.formats.secrets.harmless import is_key_name
 
 
@@ -31,7 +31,7 @@ class Problem(Struct, frozen=True):
     the server or its cluster, where that is the problem.
     """
 
-    position: Position
+    position: FilePosition
     message: str
     warning: bool = False
     since: str = ""

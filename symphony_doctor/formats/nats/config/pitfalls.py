@@ -14,8 +14,8 @@ from msgspec import Struct
 from symphony_doctor.formats.nats.config.known_values import LOGIN, OPTIONS
 from symphony_doctor.formats.nats.config.option_kinds import BLOCKS, DURATION_KEYS, RESOLVER, RESOLVERS
 from symphony_doctor.formats.nats.config.tree import Entry, Map, Scalar, one_or_many
-from symphony_doctor.formats.position import Position
-from symphony_doctor.formats.secrets.harmless import Block, Rule, Shape, is_key_name
+from symphony_doctor.formats.position import FilePosition
+from symphony_doctor.formats.secrets.harmless import Rule, SettingGroup, Shape, is_key_name
 
 _SUFFIXED: Final = re.compile(r"-?[0-9]+[kmgtpe]", re.IGNORECASE)
 
@@ -24,7 +24,7 @@ class Pitfall(Struct, frozen=True):
     """A misread value: its key, its spelling, the server's interpretation, and advice on how to write it."""
 
     path: tuple[str, ...]
-    position: Position
+    position: FilePosition
     written: str
     read: str
     advice: str
@@ -48,7 +48,7 @@ def _block_pitfalls(block: Map, path: tuple[str, ...], rule: Rule) -> Iterator[P
         yield from _unknown_resolver_keys(block, path)
     for entry in block.entries:
         entry_path = (*path, _shown_key(entry.key, rule))
-        entry_rule = rule.inside(entry.key) if isinstance(rule, Block) else None
+        entry_rule = rule.inside(entry.key) if isinstance(rule, SettingGroup) else None
         if isinstance(entry.value, Scalar):
             yield from _number_with_unit(entry.value, entry_path, entry_rule)
         for item in one_or_many(entry.value):
@@ -123,5 +123,5 @@ def _missing_server_name(config: Map) -> Iterator[Pitfall]:
 
 def _shown_key(key: str, rule: Rule) -> str:
     """Return the key if it is an option name, else a placeholder: in a block of users it could be a password."""
-    is_name = is_key_name(key) if isinstance(rule, Block) else key.lower() in LOGIN
+    is_name = is_key_name(key) if isinstance(rule, SettingGroup) else key.lower() in LOGIN
     return key if is_name else "(a key)"

@@ -14,10 +14,10 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from symphony_doctor.formats.encodings import refuse_wide
-from symphony_doctor.formats.nats.config.cursor import Token, decoded
-from symphony_doctor.formats.nats.config.lexer import Source
+from symphony_doctor.formats.nats.config.cursor import LexerToken, decoded
+from symphony_doctor.formats.nats.config.lexer import ConfigLexer
 from symphony_doctor.formats.nats.config.tree import Array, Entry, Map, Scalar, Unknown, Value
-from symphony_doctor.formats.position import FormatError, Position
+from symphony_doctor.formats.position import FilePosition, FormatError
 from symphony_doctor.formats.secrets.harmless import is_variable_name
 
 ReadInclude: TypeAlias = Callable[[str], bytes]
@@ -45,28 +45,28 @@ class UnsetError(FormatError):
 
 class _Variable(Struct, frozen=True):
     name: str
-    position: Position
+    position: FilePosition
 
 
 class _Include(Struct, frozen=True):
     path: str
-    position: Position
+    position: FilePosition
 
 
 class _Pair(Struct, frozen=True):
     key: str
-    position: Position
+    position: FilePosition
     value: _Raw
 
 
 class _RawMap(Struct, frozen=True):
     items: tuple[_Pair | _Include, ...]
-    position: Position
+    position: FilePosition
 
 
 class _RawArray(Struct, frozen=True):
     items: tuple[_Raw, ...]
-    position: Position
+    position: FilePosition
 
 
 Atom: TypeAlias = str | int | float | bool | datetime
@@ -120,12 +120,12 @@ class _Reader:
         _refuse_binary(data, file)
         text = decoded(data)
         try:
-            raw = _TreeBuilder(Source(text, file)).build()
+            raw = _TreeBuilder(ConfigLexer(text, file)).build()
         except FormatError:
             if not text.startswith("\ufeff"):
                 raise
             # the server reads a byte order mark as a key, so a comment or an empty line after it is an error
-            raise FormatError(Position(file, 1, 1), "a key or a comment", "a byte order mark") from None
+            raise FormatError(FilePosition(file, 1, 1), "a key or a comment", "a byte order mark") from None
         return self._resolve_map(raw, [], (*including_files, file))
 
     def _resolve_map(self, raw: _RawMap, scopes: list[_Scope], files: tuple[str, ...]) -> Map:
@@ -183,7 +183,7 @@ class _Reader:
                 return replace(scope.unread, position=position)
         return self._look_up_in_environment(name, position, files)
 
-    def _look_up_in_environment(self, name: str, position: Position, files: tuple[str, ...]) -> Value:
+    def _look_up_in_environment(self, name: str, position: FilePosition, files: tuple[str, ...]) -> Value:
         """Return the value of an environment variable.
 
         If it is unset or invalid, return ``Unknown`` with ``keep_unknown``, and otherwise raise ``FormatError``.
@@ -213,7 +213,7 @@ class _Reader:
         """Parse the text of an environment variable as the server does, as the value of a key; ``None`` if invalid."""
         self.variables_in_progress.add(name)
         try:
-            raw = _TreeBuilder(Source(f"{_OUTER}={text}", file)).build()
+            raw = _TreeBuilder(ConfigLexer(f"{_OUTER}={text}", file)).build()
             return self._resolve_map(raw, [], files).get(_OUTER, fold_case=False)
         except FormatError:
             return None
@@ -250,7 +250,7 @@ def _refuse_binary(data: bytes, file: str) -> None:
         offset = data.index(b"\0")
         line = data.count(b"\n", 0, offset) + 1
         column = offset - data.rfind(b"\n", 0, offset)
-        raise FormatError(Position(file, line, column), "a text file", "a zero byte: this is binary data")
+        raise FormatError(FilePosition(file, line, column), "a text file", "a zero byte: this is binary data")
 
 
 def _parse_integer(text: str) -> int | None:
@@ -278,7 +278,7 @@ def _wrap_to_int64(number: int) -> int:
 class _TreeBuilder:
     """Builder of a tree from tokens. The lexer has already validated their order."""
 
-    def __init__(self, source: Source) -> None:
+    def __init__(self, source: ConfigLexer) -> None:
         self.source = source
         self.tokens = source.tokens()
 
@@ -295,7 +295,7 @@ class _TreeBuilder:
             else:
                 yield _Pair(token.text, self._position(token), self._value(next(self.tokens)))
 
-    def _value(self, token: Token) -> _Raw:
+    def _value(self, token: LexerToken) -> _Raw:
         """Return the value that begins with a token. For a map or an array, consume the tokens up to its end."""
         if token.kind == "MAP_START":
             return _RawMap(tuple(self._items()), self._position(token))
@@ -306,10 +306,10 @@ class _TreeBuilder:
             return _Variable(token.text, self._position(token))
         return Scalar(self._atom(token), self._position(token), token.kind == "STRING", token.text)
 
-    def _position(self, token: Token) -> Position:
+    def _position(self, token: LexerToken) -> FilePosition:
         return self.source.position(token.start)
 
-    def _atom(self, token: Token) -> Atom:
+    def _atom(self, token: LexerToken) -> Atom:
         """Return the Python value of a scalar's token. Raises ``FormatError`` for an impossible number or date."""
         match token.kind:
             case "BOOLEAN":
@@ -329,7 +329,7 @@ class _TreeBuilder:
             case _:
                 return token.text
 
-    def _integer(self, token: Token) -> int:
+    def _integer(self, token: LexerToken) -> int:
         """Return the value of an integer token. Raises ``FormatError`` if the server refuses it."""
         number = _parse_integer(token.text)
         if number is None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from symphony_doctor.formats.nats.config.cursor import Cursor, Token, decoded
+from symphony_doctor.formats.nats.config.cursor import Cursor, LexerToken, decoded
 from symphony_doctor.formats.patterns import lazy_pattern
 
 _SINGLE: Final = lazy_pattern(r"'([^']*)'")
@@ -37,19 +37,19 @@ _NUMERIC_FORMS: Final = (
 """The kind of token for each form of a value that begins like a number. The first form that matches decides."""
 
 
-def read_single_quoted(cursor: Cursor) -> Token:
+def read_single_quoted(cursor: Cursor) -> LexerToken:
     """Read a string in single quotes, which has no escapes."""
     return _read_string(cursor, _SINGLE, "the closing quote")
 
 
-def read_block(cursor: Cursor) -> Token:
+def read_block(cursor: Cursor) -> LexerToken:
     """Read a block in parentheses verbatim."""
     token = _read_string(cursor, _BLOCK, "a line with only ')', which ends the block")
     # at the very end of the file, the server includes the closing parenthesis in the value
     return token if cursor.peek() else cursor.token("STRING", f"{token.text})", token.start)
 
 
-def _read_string(cursor: Cursor, pattern: re.Pattern[str], expected_end: str) -> Token:
+def _read_string(cursor: Cursor, pattern: re.Pattern[str], expected_end: str) -> LexerToken:
     """Read a string whose text is the first group of ``pattern``. Fail at the end of the file if it is not closed."""
     offset = cursor.offset
     match = pattern.match(cursor.text, offset)
@@ -59,7 +59,7 @@ def _read_string(cursor: Cursor, pattern: re.Pattern[str], expected_end: str) ->
     return cursor.token("STRING", match[1], offset)
 
 
-def read_double_quoted(cursor: Cursor) -> Token:
+def read_double_quoted(cursor: Cursor) -> LexerToken:
     """Read a string in double quotes, with its escapes."""
     token = _read_string(cursor, _DOUBLE, "the closing quote")
     return cursor.token("STRING", _unescape(cursor, token.text, token.start + 1), token.start)
@@ -84,7 +84,7 @@ def _unescape(cursor: Cursor, text: str, offset: int) -> str:
     return decoded(_ESCAPE.sub(replacement, text).encode("utf-8", "surrogateescape"))
 
 
-def read_number(cursor: Cursor) -> Token:
+def read_number(cursor: Cursor) -> LexerToken:
     """Read a value that starts with a digit or a minus: a date, an IP address, a number, or a size such as ``10GB``.
 
     As in the server, digits with other text after them are a bare string. An incomplete date or number is an error.
@@ -115,7 +115,7 @@ def read_number(cursor: Cursor) -> Token:
     return read_bare(cursor, digits.end() + 1)
 
 
-def read_bare(cursor: Cursor, prefix_end: int | None = None) -> Token:
+def read_bare(cursor: Cursor, prefix_end: int | None = None) -> LexerToken:
     """Read a value without quotes: a boolean, a ``$variable`` or a string.
 
     ``prefix_end`` is given for a value that began like a number. The characters before it belong to the string,

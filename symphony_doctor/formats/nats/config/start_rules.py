@@ -30,7 +30,7 @@ from symphony_doctor.formats.nats.config.tree import (
     one_or_many,
 )
 from symphony_doctor.formats.nats.jwt import Jwt, JwtError, decode
-from symphony_doctor.formats.nats.nkey import Kind, is_public
+from symphony_doctor.formats.nats.nkey import NkeyKind, is_public
 from symphony_doctor.model.server_versions import REFUSES_BARE_ORIGINS, REFUSES_INSECURE_CIPHERS
 
 OPERATOR: Final = ("operator", "operators", "root", "roots", "root_operator", "root_operators")
@@ -326,7 +326,7 @@ def _check_pinned_account_keys(setup: _Setup) -> Iterator[Problem]:
     """Yield a problem for each entry of ``resolver_pinned_accounts`` that is not the public key of an account."""
     for account in one_or_many(setup.get("resolver_pinned_accounts")):
         key = scalar(account)
-        if isinstance(key, str) and not is_public(key, Kind.ACCOUNT):
+        if isinstance(key, str) and not is_public(key, NkeyKind.ACCOUNT):
             yield Problem(account.position, "resolver_pinned_accounts: expected public keys of accounts")
 
 
@@ -392,7 +392,7 @@ def _check_system_account_without_operator(setup: _Setup) -> Iterator[Problem]:
     if name not in {*setup.account_names, _GLOBAL_ACCOUNT}:
         reason = "system_account: accounts has no account of this name"
         # a public key in place of a name suggests that the operator is what the file lacks
-        if is_public(name, Kind.ACCOUNT):
+        if is_public(name, NkeyKind.ACCOUNT):
             reason = "operator: it is not set, but system_account is the public key of an operator's account"
         yield Problem(setting.position, reason)
     yield from _check_system_account_has_no_jetstream(setup, name)
@@ -474,7 +474,7 @@ def _check_user(user: Map) -> Iterator[Problem]:
 
 def _check_nkey_user(user: Map, nkey: str) -> Iterator[Problem]:
     """Yield a problem if the nkey of a user is not a public user key, or if the user also has a name or a password."""
-    if not is_public(nkey, Kind.USER):
+    if not is_public(nkey, NkeyKind.USER):
         yield Problem(user.position, "users: expected the public nkey of a user (U...)")
     elif scalar(user.get(*_USER)) or scalar(user.get("pass", "password")):
         yield Problem(user.position, "users: an nkey cannot have a user or a password")
@@ -683,7 +683,7 @@ def _check_default_domains(setup: _Setup) -> Iterator[Problem]:
         return  # the accounts are unknown
     for entry in map_entries(setup.get("default_js_domain")):
         if setup.operators:
-            if not is_public(entry.key, Kind.ACCOUNT):
+            if not is_public(entry.key, NkeyKind.ACCOUNT):
                 yield Problem(entry.position, "default_js_domain: expected public keys of accounts")
             continue
         # without an operator, the file must define the account, unless it is the global one
@@ -829,7 +829,7 @@ def _check_leafnode_login_with_operator(leafnodes: _Block) -> Iterator[Problem]:
         yield Problem(users.position, reason)
     account = authorization.get("account")
     name = _text(account)
-    if leafnodes.listens and account is not None and name and not is_public(name, Kind.ACCOUNT):
+    if leafnodes.listens and account is not None and name and not is_public(name, NkeyKind.ACCOUNT):
         yield Problem(account.position, "leafnodes.authorization.account: expected a public key")
 
 
@@ -845,7 +845,7 @@ def _check_remote_account_keys(remotes: Sequence[Map]) -> Iterator[Problem]:
     for remote in remotes:
         value = remote.get("account", "local")
         text = scalar(value)
-        if not isinstance(value, Unknown) and not (isinstance(text, str) and is_public(text, Kind.ACCOUNT)):
+        if not isinstance(value, Unknown) and not (isinstance(text, str) and is_public(text, NkeyKind.ACCOUNT)):
             yield Problem(remote.position, "remotes: expected the public key of an account in each entry")
 
 

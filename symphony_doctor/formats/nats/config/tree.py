@@ -8,14 +8,14 @@ from typing import TypeAlias
 
 from msgspec import Struct
 
-from symphony_doctor.formats.position import Position
+from symphony_doctor.formats.position import FilePosition
 
 
 class Scalar(Struct, frozen=True):
     """A string, number, boolean or date; ``written`` is its spelling in the file, quotes left out."""
 
     value: str | int | float | bool | datetime
-    position: Position
+    position: FilePosition
     quoted: bool
     written: str
 
@@ -27,7 +27,7 @@ class Unknown(Struct, frozen=True):
     """
 
     source: str
-    position: Position
+    position: FilePosition
     refusal: str = ""
 
 
@@ -35,14 +35,14 @@ class Array(Struct, frozen=True):
     """``[ ... ]``."""
 
     items: tuple[Value, ...]
-    position: Position
+    position: FilePosition
 
 
 class Entry(Struct, frozen=True):
     """A key with its value. If it is ``referenced`` as a ``$variable``, it may have any name."""
 
     key: str
-    position: Position
+    position: FilePosition
     value: Value
     referenced: bool = False
 
@@ -55,7 +55,7 @@ class Map(Struct, frozen=True):
     """
 
     entries: tuple[Entry, ...]
-    position: Position
+    position: FilePosition
     unread: Unknown | None = None
 
     def get(self, *names: str, fold_case: bool = True) -> Value | None:

@@ -8,44 +8,44 @@ from collections.abc import Iterator
 from symphony_doctor.model import retention
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.jetstream import Stream
-from symphony_doctor.model.lookup import consumer_count_words, items_of, node_of
-from symphony_doctor.model.sizes import size_words
+from symphony_doctor.model.lookup import describe_consumer_count, items_of, node_of
+from symphony_doctor.model.sizes import format_size
 from symphony_doctor.model.words import first_few
 from symphony_doctor.why.consumers import consumers_of
 from symphony_doctor.why.existence import gaps_in_streams
 from symphony_doctor.why.listened import declaration_in
 from symphony_doctor.why.operations import NOT_ENABLED_FOR_ACCOUNT
-from symphony_doctor.why.settings.model import Setting
+from symphony_doctor.why.settings.model import RequestSetting
 
 
-def _streams_of_limit(setting: Setting) -> list[Stream]:
+def _streams_of_limit(setting: RequestSetting) -> list[Stream]:
     """Return the streams that count towards the JetStream limits of an account, or of one of its tiers."""
     tier = re.search(r"\.R(\d)\.$", setting.owner.prefix)
     streams = [stream for stream in setting.context.cluster.streams if stream.account == setting.owner.account]
     return [stream for stream in streams if not tier or stream.config.num_replicas == int(tier[1])]
 
 
-def stream_count(setting: Setting) -> int | None:
+def stream_count(setting: RequestSetting) -> int | None:
     """Return the number of streams that count towards a limit."""
     return None if gaps_in_streams(setting.context) else len(_streams_of_limit(setting))
 
 
-def consumer_count(setting: Setting) -> int | None:
+def consumer_count(setting: RequestSetting) -> int | None:
     """Return the number of consumers of the request's stream. Every limit of consumers applies to one stream."""
     state = retention.led_state(setting.context.stream)
     return state.consumers if state else None
 
 
-def names_of_consumers(setting: Setting) -> str:
+def names_of_consumers(setting: RequestSetting) -> str:
     """Describe the consumers of the request's stream."""
     context = setting.context
     if context.stream is None or not consumer_count(setting):
         return ""
     names = first_few((consumer.name for consumer in items_of(consumers_of(context))), 3)
-    return f"Its consumers: {names or consumer_count_words(context.cluster, context.stream)}."
+    return f"Its consumers: {names or describe_consumer_count(context.cluster, context.stream)}."
 
 
-def _taken_bytes(setting: Setting) -> Iterator[tuple[int, str]]:
+def _taken_bytes(setting: RequestSetting) -> Iterator[tuple[int, str]]:
     """Yield the bytes that each stream takes of a storage limit, and a label such as ``ORDERS (1 GiB reserved)``.
 
     A stream takes its max_bytes in full, or else its size. A stream that takes nothing is omitted.
@@ -62,10 +62,10 @@ def _taken_bytes(setting: Setting) -> Iterator[tuple[int, str]]:
         size = max(stored, reserved) * counted_replicas
         if size:
             kind_of_use = "reserved" if reserved > stored else "used"
-            yield size, f"{stream.name} ({size_words(size)} {kind_of_use})"
+            yield size, f"{stream.name} ({format_size(size)} {kind_of_use})"
 
 
-def account_bytes(setting: Setting) -> int | None:
+def account_bytes(setting: RequestSetting) -> int | None:
     """Return the bytes that the streams of an account use or reserve."""
     if gaps_in_streams(setting.context):
         return None
@@ -74,7 +74,7 @@ def account_bytes(setting: Setting) -> int | None:
     return requested + sum(size for size, _ in _taken_bytes(setting))
 
 
-def _requested_bytes(setting: Setting) -> tuple[int, int]:
+def _requested_bytes(setting: RequestSetting) -> tuple[int, int]:
     """Return the replicas and the max_bytes of a new stream that the client was seen to declare; 0, 0 without one."""
     declaration = declaration_in(setting.context)
     if declaration is None or not declaration.is_of_stream or setting.context.stream is not None:
@@ -87,20 +87,20 @@ def _requested_bytes(setting: Setting) -> tuple[int, int]:
     return replicas, max_bytes
 
 
-def largest_streams(setting: Setting) -> str:
+def largest_streams(setting: RequestSetting) -> str:
     """Name the streams that take the most of a storage limit."""
     names = [name for _, name in sorted(_taken_bytes(setting), reverse=True)]
     largest = f"The largest: {first_few(names, 2)}. " if names else ""
     return largest + requested_size(setting)
 
 
-def requested_size(setting: Setting) -> str:
+def requested_size(setting: RequestSetting) -> str:
     """Describe the size that the client's declaration reserves."""
     _, size = _requested_bytes(setting)
-    return f"The client's declaration has max_bytes = {size_words(size)}." if size else ""
+    return f"The client's declaration has max_bytes = {format_size(size)}." if size else ""
 
 
-def is_storage_in_question(setting: Setting) -> bool:
+def is_storage_in_question(setting: RequestSetting) -> bool:
     """Tell whether a limit is for the kind of storage, disk or memory, that the request uses.
 
     The declaration that was seen decides, else the existing stream, else the error.
@@ -116,13 +116,13 @@ def is_storage_in_question(setting: Setting) -> bool:
     return is_of_disk != is_memory_error or setting.field.name.endswith("stream_bytes")
 
 
-def disables_jetstream(setting: Setting) -> bool:
+def disables_jetstream(setting: RequestSetting) -> bool:
     """Tell whether a storage limit of 0 fits the error. It does not if JetStream is off despite other storage."""
     has_storage = setting.owner.get("disk_storage") or setting.owner.get("mem_storage")
     return not (has_storage and NOT_ENABLED_FOR_ACCOUNT in setting.context.error.codes)
 
 
-def lacks_storage_of_stream(setting: Setting) -> bool:
+def lacks_storage_of_stream(setting: RequestSetting) -> bool:
     """Tell whether an account's limit is 0 for the kind of storage that the request's stream has.
 
     Without a stream, the disk limit counts if the account has neither kind.
@@ -134,13 +134,13 @@ def lacks_storage_of_stream(setting: Setting) -> bool:
     return setting.number == 0 and (is_of_stream or (has_neither and is_default_kind))
 
 
-def lacks_tier(setting: Setting) -> bool:
+def lacks_tier(setting: RequestSetting) -> bool:
     """Tell whether an account's tiers lack the one for the number of replicas of the request's stream."""
     stream = setting.context.stream
     return stream is not None and f"R{stream.config.num_replicas}" not in setting.value
 
 
-def server_bytes(setting: Setting) -> int | None:
+def server_bytes(setting: RequestSetting) -> int | None:
     """Return the bytes that the streams on a server use or reserve."""
     jetstream = node_of(setting.context.cluster, setting.owner.node).jetstream
     if not isinstance(jetstream, Seen):
@@ -151,7 +151,7 @@ def server_bytes(setting: Setting) -> int | None:
     return requested + max(jetstream.value.reserved_memory, jetstream.value.memory)
 
 
-def replicated_assets(setting: Setting) -> int | None:
+def replicated_assets(setting: RequestSetting) -> int | None:
     """Return the streams and consumers with several replicas on a server."""
     server = node_of(setting.context.cluster, setting.owner.node).server
     return server.value.ha_assets if isinstance(server, Seen) else None

@@ -19,7 +19,7 @@ from symphony_doctor.why.context import RequestContext
 from symphony_doctor.why.operations import NO_MESSAGE, written_subjects
 from symphony_doctor.why.paths import origins_of
 from symphony_doctor.why.settings.conditions.values import is_positive
-from symphony_doctor.why.settings.model import Setting, Unit
+from symphony_doctor.why.settings.model import RequestSetting, ValueUnit
 from symphony_doctor.why.sharing import origin_stream
 
 _RECORD_OVERHEAD_BYTES: Final = 100
@@ -30,23 +30,23 @@ SHORT_LIFETIME: Final = 5 * NANOSECONDS
 """A max_age within which a client can hardly read what another has written."""
 
 
-def state_of(setting: Setting) -> StreamState | None:
+def state_of(setting: RequestSetting) -> StreamState | None:
     """Return the state of the stream of a setting's owner, if its leader has reported it."""
     return retention.led_state(setting.owner.stream)
 
 
-def is_bucket(setting: Setting) -> bool:
+def is_bucket(setting: RequestSetting) -> bool:
     """Tell whether the setting's stream is a key-value bucket or an object store."""
     stream = setting.owner.stream
     return stream is not None and stream.name.startswith(("KV_", "OBJ_"))
 
 
-def is_not_found(setting: Setting) -> bool:
+def is_not_found(setting: RequestSetting) -> bool:
     """Tell whether the client's error is that a message or a key was not found."""
     return NO_MESSAGE in setting.context.error.codes
 
 
-def _untaken_subjects(setting: Setting) -> list[str]:
+def _untaken_subjects(setting: RequestSetting) -> list[str]:
     """Return the subjects that the client writes, and that the request's stream does not listen on.
 
     The list is empty if the setting belongs to another stream, or to a stream that copies its messages from others. It
@@ -72,17 +72,17 @@ def _subjects_to_take(complaint: Complaint, stream: Stream) -> tuple[str, ...]:
     return subjects
 
 
-def lacks_subject(setting: Setting) -> bool:
+def lacks_subject(setting: RequestSetting) -> bool:
     """Tell whether a stream does not take a subject that the client writes."""
     return bool(_untaken_subjects(setting))
 
 
-def untaken_subject(setting: Setting) -> str:
+def untaken_subject(setting: RequestSetting) -> str:
     """Name the subject that the client writes."""
     return f"It does not take {first_few(_untaken_subjects(setting), 1)}, the subject of the client."
 
 
-def drops_unread(setting: Setting) -> bool:
+def drops_unread(setting: RequestSetting) -> bool:
     """Tell whether a stream's retention removes messages which the client expects to find later."""
     state = state_of(setting)
     has_no_interest = setting.value == "interest" and state is not None and not state.consumers
@@ -90,7 +90,7 @@ def drops_unread(setting: Setting) -> bool:
     return has_no_interest or is_origin or is_bucket(setting) or is_not_found(setting)
 
 
-def consumers_of_queue(setting: Setting) -> str:
+def consumers_of_queue(setting: RequestSetting) -> str:
     """Describe an interest stream without consumers."""
     state = state_of(setting)
     if setting.value == "interest" and state is not None and not state.consumers:
@@ -98,14 +98,14 @@ def consumers_of_queue(setting: Setting) -> str:
     return ""
 
 
-def has_removed(setting: Setting) -> bool:
+def has_removed(setting: RequestSetting) -> bool:
     """Tell whether a stream has fewer messages than it has stored."""
     state = state_of(setting)
     first_sequence = retention.number(state.config, "first_seq") if state else 0
     return state is not None and state.last_sequence - max(0, first_sequence - 1) > state.messages
 
 
-def removed_messages(setting: Setting) -> str:
+def removed_messages(setting: RequestSetting) -> str:
     """Describe how many of its messages a stream still has."""
     state = state_of(setting)
     if state is None or not has_removed(setting):
@@ -113,7 +113,7 @@ def removed_messages(setting: Setting) -> str:
     return f"It has {plural(state.messages, 'message')}, and its last sequence is {state.last_sequence:,}."
 
 
-def expires_too_soon(setting: Setting) -> bool:
+def expires_too_soon(setting: RequestSetting) -> bool:
     """Tell whether max_age is short, has emptied the stream, or can have removed a message that was not found."""
     state = state_of(setting)
     if state is None or not has_removed(setting):
@@ -126,7 +126,7 @@ def expires_too_soon(setting: Setting) -> bool:
     return setting.number <= SHORT_LIFETIME or is_explained or is_not_found(setting)
 
 
-def pushes_out(setting: Setting) -> bool:
+def pushes_out(setting: RequestSetting) -> bool:
     """Tell whether a stream is at this limit, max_msgs or max_bytes, and has removed messages that a client expects.
 
     Removing old messages is normal. It is suspect only if hardly any remain, if the stream is a bucket, or if the
@@ -144,22 +144,24 @@ def pushes_out(setting: Setting) -> bool:
     return _has_hardly_any_messages(setting, state) or is_bucket(setting) or is_not_found(setting)
 
 
-def _is_at_this_limit(setting: Setting, state: StreamState) -> bool:
+def _is_at_this_limit(setting: RequestSetting, state: StreamState) -> bool:
     """Tell whether a stream has reached the limit of a setting, or is empty because its max_bytes fits no message.
 
     A stream removes a message at once if that is larger than its max_bytes.
     """
-    fits_no_message = not state.messages and setting.field.unit is Unit.BYTES and setting.number < _LARGE_MESSAGE_BYTES
+    fits_no_message = (
+        not state.messages and setting.field.unit is ValueUnit.BYTES and setting.number < _LARGE_MESSAGE_BYTES
+    )
     return retention.reached_limit(state) == setting.field.name or fits_no_message
 
 
-def _has_hardly_any_messages(setting: Setting, state: StreamState) -> bool:
+def _has_hardly_any_messages(setting: RequestSetting, state: StreamState) -> bool:
     """Tell whether a stream has at most one message, or only a few while the complaint is about a consumer."""
     has_few_for_consumer = bool(setting.context.complaint.consumer) and state.messages < _FEW_MESSAGES
     return state.messages <= 1 or has_few_for_consumer
 
 
-def unfits_bucket(setting: Setting) -> bool:
+def unfits_bucket(setting: RequestSetting) -> bool:
     """Tell whether max_msgs_per_subject is unlimited in a key-value bucket, or limits the chunks of an object."""
     stream = setting.owner.stream
     name = stream.name if stream else ""
@@ -168,7 +170,7 @@ def unfits_bucket(setting: Setting) -> bool:
     return name.startswith("OBJ_") and setting.number > 0
 
 
-def cuts_subjects(setting: Setting) -> bool:
+def cuts_subjects(setting: RequestSetting) -> bool:
     """Tell whether a limit for each subject has removed messages that were not found, or leaves a consumer few."""
     state = state_of(setting)
     # a queue lacks the messages that were acknowledged
@@ -178,12 +180,12 @@ def cuts_subjects(setting: Setting) -> bool:
     return has_removed(setting) and (is_not_found(setting) or leaves_few)
 
 
-def limits_subjects(setting: Setting) -> bool:
+def limits_subjects(setting: RequestSetting) -> bool:
     """Tell whether max_msgs_per_subject is a limit that the client does not know as the history of its bucket."""
     return unfits_bucket(setting) or (is_positive(setting) and not is_bucket(setting))
 
 
-def is_smaller_than_origin(setting: Setting) -> bool:
+def is_smaller_than_origin(setting: RequestSetting) -> bool:
     """Tell whether the average message in the origin of a mirror or a source is larger than a limit."""
     stream = setting.owner.stream
     for origin in origins_of(stream):
@@ -194,7 +196,7 @@ def is_smaller_than_origin(setting: Setting) -> bool:
     return False
 
 
-def hides_messages(setting: Setting) -> bool:
+def hides_messages(setting: RequestSetting) -> bool:
     """Tell whether a stream's subject transform stores messages under subjects where readers do not look for them.
 
     That is so in a bucket, after "not found", if the destination merges all subjects into one, or if the named
@@ -223,28 +225,28 @@ def _filters_for_untransformed_subjects(context: RequestContext, stream: Stream)
     return False
 
 
-def gets_directly(setting: Setting) -> bool:
+def gets_directly(setting: RequestSetting) -> bool:
     """Tell whether the subject or the error of the complaint is that of a direct get."""
     complaint = setting.context.complaint
     return ".DIRECT.GET." in f"{complaint.subject} {complaint.error}".upper()
 
 
-def may_get_directly(setting: Setting) -> bool:
+def may_get_directly(setting: RequestSetting) -> bool:
     """Tell whether a read of a key has had no responders."""
     return bool(setting.context.complaint.entry) and setting.context.error.first_link == "subscriber"
 
 
-def exceeds_nodes(setting: Setting) -> bool:
+def exceeds_nodes(setting: RequestSetting) -> bool:
     """Tell whether a stream has more replicas than the cluster has nodes."""
     return setting.number > setting.context.cluster.size > 0
 
 
-def size_of_cluster(setting: Setting) -> str:
+def size_of_cluster(setting: RequestSetting) -> str:
     """Describe the number of nodes."""
     return f"The cluster has {plural(setting.context.cluster.size, 'node')}."
 
 
-def lacks_tagged_nodes(setting: Setting) -> bool:
+def lacks_tagged_nodes(setting: RequestSetting) -> bool:
     """Tell whether fewer servers have a stream's placement tags than the stream has replicas."""
     if not isinstance(setting.value, list):
         return False
