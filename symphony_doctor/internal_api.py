@@ -86,7 +86,6 @@ from symphony_doctor.model.subjects import covers, overlap, own_subjects, select
 from symphony_doctor.model.units import unit_of, unit_start
 from symphony_doctor.model.unloaded import missed_streams, unloaded_reservations, unloaded_streams
 from symphony_doctor.model.version_defaults import has_consumer_limit, upgrade_risks
-from symphony_doctor.safety.blind_restart import replicas_with_gaps, uncompared_replicas
 from symphony_doctor.safety.data_identity import DataIdentity, identity_in
 from symphony_doctor.safety.dropped_settings import DroppedSetting, dropped_settings, lost_at_last_start
 from symphony_doctor.safety.file_damage import (
@@ -128,6 +127,7 @@ from symphony_doctor.safety.scaled_down import DroppedPod, dropped_pods, kubectl
 from symphony_doctor.safety.scaling import is_single_by_rule
 from symphony_doctor.safety.second_copies import second_copies
 from symphony_doctor.safety.store_damage import StoreDamage, StoreDamages
+from symphony_doctor.safety.system_account_restart import replicas_with_gaps, uncompared_replicas
 from symphony_doctor.safety.tls_nodes import with_wrong_name
 from symphony_doctor.safety.unit_faults import UnitFault, blocking_unit_fault, unit_faults
 from symphony_doctor.safety.vanished_stores import CATCH_UP_SECONDS, VanishedStores

@@ -65,7 +65,7 @@ from ..remedies.procedures import stored_replicated_streams
 from ..remedies.replaced_identity import move_meta_group, restore_identity
 from ..remedies.restoring import is_saved, restore_from_backup
 from ..remedies.settings import rejoin, restore_in_file
-from .data_loss_kept import lost_streams
+from .data_loss_restore_points import lost_streams
 from .data_loss_wording import MAX_EVIDENCE, claim_on, distinct_streams, stream_evidence, stream_names
 
 _MAX_ACCOUNTS = 5

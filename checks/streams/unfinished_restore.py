@@ -19,7 +19,7 @@ from symphony_doctor.internal_api import cluster_finding, gaps_of
 
 from ..common.streams import subject_of
 from ..remedies.commands import show
-from .data_loss_kept import lost_streams
+from .data_loss_restore_points import lost_streams
 from .data_loss_wording import distinct_streams
 
 _CLOSED_SUBJECT_PREFIX = '"_symphony_doctor.closed.'

@@ -17,8 +17,8 @@ from symphony_doctor.changes.leaders import (
     move_leaders,
     stalled_leads,
 )
-from symphony_doctor.changes.safety_net import describe_losses
 from symphony_doctor.changes.session import ChangeSession, ConfirmedChange, Diagnosis, GateRefused
+from symphony_doctor.changes.start_protection import describe_losses
 from symphony_doctor.errors import NotDoneError
 from symphony_doctor.model import timing
 from symphony_doctor.model.cluster import Cluster, Node, with_earlier
@@ -33,9 +33,9 @@ from symphony_doctor.model.steps import Goal
 from symphony_doctor.model.unloaded import unloaded_replicas, unloaded_streams
 from symphony_doctor.model.words import first_few, plural
 from symphony_doctor.operations.shell import NodeFailed, NodeShell
-from symphony_doctor.safety.blind_restart import is_cut_off, reports_no_streams
 from symphony_doctor.safety.gate import AcceptedRisks, Gate
 from symphony_doctor.safety.recovery import StreamName, is_reporting, lagging_streams_of, losses, still_runs
+from symphony_doctor.safety.system_account_restart import is_cut_off, reports_no_streams
 from symphony_doctor.steps.containers import pod_of
 
 RECOVERY_SECONDS: Final = 180.0

@@ -19,14 +19,14 @@ from msgspec.structs import replace
 
 from symphony_doctor.changes.access import RepairAccess
 from symphony_doctor.changes.dialogue import APPLY, Dialogue
-from symphony_doctor.changes.footprints import node_at, server_resources_in
-from symphony_doctor.changes.interest_hold import InterestProtection, may_start_empty
+from symphony_doctor.changes.interest_protection import InterestProtection, may_start_empty
 from symphony_doctor.changes.journal import default_directory, open_journal
 from symphony_doctor.changes.launches import Launches, StoppedNode
 from symphony_doctor.changes.locks import Locks
 from symphony_doctor.changes.repair_access import repair_access_of, shells_of
 from symphony_doctor.changes.repair_options import RepairOptions
-from symphony_doctor.changes.safety_net import StartProtection, StartProtectionState, StreamsAtRisk
+from symphony_doctor.changes.server_resources import node_at, server_resources_in
+from symphony_doctor.changes.start_protection import StartProtection, StartProtectionState, StreamsAtRisk
 from symphony_doctor.changes.temporary_keys import TemporaryKeys
 from symphony_doctor.errors import NotDoneError
 from symphony_doctor.model import timing
@@ -45,7 +45,7 @@ from symphony_doctor.operations.processes import Launch, ServerResources, has_no
 from symphony_doctor.operations.shell import NodeFailed, NodeShell
 from symphony_doctor.polling import poll
 from symphony_doctor.safety.gate import AcceptedRisks, Gate, GateRefusal, RefusalKind
-from symphony_doctor.safety.passing import seconds_to_wait
+from symphony_doctor.safety.gate_retry import seconds_to_wait
 from symphony_doctor.sources.deadline import pause_after
 from symphony_doctor.sources.kubernetes.discovery import with_containers
 from symphony_doctor.sources.request import Request

@@ -30,16 +30,16 @@ from symphony_doctor.model.offers import node_options
 from symphony_doctor.model.words import first_few, join_names, plural
 from symphony_doctor.operations.shell import NodeFailed, NodeShell
 from symphony_doctor.polling import poll
-from symphony_doctor.safety.blind_restart import (
+from symphony_doctor.safety.gate import Gate, RefusalKind, causes_of
+from symphony_doctor.safety.lost_machines import is_host_unreachable
+from symphony_doctor.safety.recovery import server_id
+from symphony_doctor.safety.system_account_restart import (
     accepted_risks_of_restart,
     is_cut_off,
     lacking_files,
     needs_pause,
     refusal_of_key_restart,
 )
-from symphony_doctor.safety.gate import Gate, RefusalKind, causes_of
-from symphony_doctor.safety.lost_machines import is_host_unreachable
-from symphony_doctor.safety.recovery import server_id
 
 _START_SECONDS: Final = 15.0
 """Seconds for which a node is awaited right after its start. They begin again while it loads streams."""

@@ -84,7 +84,7 @@ def _text(decision: StopEffects, names: tuple[str, ...], cluster: Cluster, reque
     """Return the answer for a person. If it is unknown for lack of the system account, say how to get that."""
     from symphony_doctor.model.command import shell_line
     from symphony_doctor.reports.stopping import scaling_lines, stopping_lines
-    from symphony_doctor.safety.blind_restart import reports_no_streams
+    from symphony_doctor.safety.system_account_restart import reports_no_streams
     from symphony_doctor.workflows.next_command import credentials_command
 
     text = "\n".join(stopping_lines(decision, len(cluster.nodes)))

@@ -7,11 +7,11 @@ from collections.abc import Iterable, Sequence
 from msgspec.structs import replace
 
 from symphony_doctor import __version__
+from symphony_doctor.engine.confirmation import run_and_confirm
 from symphony_doctor.engine.expiry import certificate_expiries, jwt_expiries
 from symphony_doctor.engine.explain import explain
 from symphony_doctor.engine.fallback import without_explained
 from symphony_doctor.engine.ineffective import Ineffective, with_earlier_attempts
-from symphony_doctor.engine.lasting import run_and_confirm
 from symphony_doctor.engine.mute import mute
 from symphony_doctor.engine.overview import overview_of
 from symphony_doctor.engine.pending_edits import with_pending_edits

@@ -20,8 +20,8 @@ from symphony_doctor.model.report import ReportedFinding
 from symphony_doctor.model.words import join_names
 from symphony_doctor.safety.gate import RefusalKind, causes_of
 from symphony_doctor.safety.lost_machines import peers_to_start_first
+from symphony_doctor.safety.preconditions import check_preconditions
 from symphony_doctor.safety.prediction import PredictedLoss, Prediction
-from symphony_doctor.safety.premises import check_preconditions
 from symphony_doctor.safety.refusal import (
     copy_preconditions,
     copy_refusal,

@@ -12,7 +12,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from symphony_doctor.engine.lasting import CONFIGURATION, is_built_in
+from symphony_doctor.engine.confirmation import CONFIGURATION, is_built_in
 from symphony_doctor.engine.run import CheckOutcome
 from symphony_doctor.model.check import Check
 from symphony_doctor.model.cluster import Cluster, Kind

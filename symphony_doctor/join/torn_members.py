@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 
-from symphony_doctor.changes.kept_streams import last_message
+from symphony_doctor.changes.restore_point_comparison import last_message
 from symphony_doctor.derivation.node_files import NodeConfiguration
 from symphony_doctor.errors import InputError
 from symphony_doctor.join.stored_streams import stored_streams

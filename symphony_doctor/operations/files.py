@@ -25,7 +25,7 @@ from symphony_doctor.model.restore_points import PARTIAL_SUFFIX
 from symphony_doctor.operations.shell import COPY_SECONDS, NodeFailed, NodeShell
 from symphony_doctor.scripts import REFUSED_STATUS, script
 from symphony_doctor.sources.node.ownership import cannot_read
-from symphony_doctor.steps import file_commands, fixed_directories
+from symphony_doctor.steps import file_commands, links_and_mounts
 from symphony_doctor.steps.file_commands import Call, CopyCommands, FileCommand
 
 _COPY_ATTEMPTS: Final = 3
@@ -174,7 +174,7 @@ async def move_commands(shell: NodeShell, path: str, target: str, *, is_moved: b
     """
     situation = await _inspect_move(shell, path, target)
     if situation == _LINK_OR_MOUNT_POINT:
-        return fixed_directories.move(path, target)
+        return links_and_mounts.move(path, target)
     is_on_one_disk = is_moved and situation != _OTHER_FILE_SYSTEM
     return file_commands.move(path, target, is_on_one_disk=is_on_one_disk)
 
@@ -210,9 +210,9 @@ async def put_back(shell: NodeShell, path: str, kept: str, *, is_new: bool) -> N
     if not undone_suffix:
         return
     # so move only the content: the current one out, and the backup in
-    await _run_commands(shell, fixed_directories.move(path, kept + undone_suffix.decode()), what)
+    await _run_commands(shell, links_and_mounts.move(path, kept + undone_suffix.decode()), what)
     if await shell.exists(kept):
-        await _run_commands(shell, fixed_directories.move(kept, path), what)
+        await _run_commands(shell, links_and_mounts.move(kept, path), what)
 
 
 async def copy(
@@ -226,7 +226,7 @@ async def copy(
     is_on_one_host = source.host == receiver.host
     must_target_stay = not members and await _inspect_move(receiver, target, target) == _LINK_OR_MOUNT_POINT
     if must_target_stay:
-        commands = fixed_directories.copy(path, target, kept=kept, is_on_one_host=is_on_one_host)
+        commands = links_and_mounts.copy(path, target, kept=kept, is_on_one_host=is_on_one_host)
     else:
         commands = file_commands.copy(path, target, members, kept=kept, is_on_one_host=is_on_one_host)
     what = f"copy {path}"

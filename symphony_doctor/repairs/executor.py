@@ -17,8 +17,8 @@ from msgspec.structs import replace
 from symphony_doctor.changes import journal as journals
 from symphony_doctor.changes.access import USER_LIFETIME_SECONDS, RepairAccess
 from symphony_doctor.changes.journal import JournalEntry, StepJournal
-from symphony_doctor.changes.safety_net import describe_losses
 from symphony_doctor.changes.session import ChangeSession, ConfirmedChange
+from symphony_doctor.changes.start_protection import describe_losses
 from symphony_doctor.errors import DoctorError, JournalError
 from symphony_doctor.jetstream import ledger
 from symphony_doctor.jetstream.client import JetStreamClient

@@ -33,7 +33,7 @@ from symphony_doctor.reports._next_steps import NextStep
 from symphony_doctor.reports._problems import ReportProblem, problems_of
 from symphony_doctor.reports._words import by_severity, listing, plural
 from symphony_doctor.reports.areas import area_of, down_nodes, is_optional, is_skipped_for, main_reason
-from symphony_doctor.reports.episode_words import headline_of, time_of_day, worst_incident
+from symphony_doctor.reports.episode_text import headline_of, time_of_day, worst_incident
 from symphony_doctor.reports.fingerprint_help import fingerprint_help
 from symphony_doctor.reports.probed import passed_text, probe_lines
 from symphony_doctor.reports.timeouts import timeout_text

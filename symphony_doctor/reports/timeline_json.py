@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from symphony_doctor.model.timeline import Episode, Lane, Timeline, TimelineEvent
 from symphony_doctor.reports._words import clock
-from symphony_doctor.reports.episode_words import episode_text, event_text
+from symphony_doctor.reports.episode_text import episode_text, event_text
 
 SCHEMA: Final = "symphony-doctor/timeline/v1"
 

@@ -52,7 +52,7 @@ from symphony_doctor.model.steps import (
 from symphony_doctor.model.units import outside_process
 from symphony_doctor.safety.file_damage import is_not_set_up
 from symphony_doctor.safety.node_store import link_or_mount_paths
-from symphony_doctor.steps import file_commands, fixed_directories
+from symphony_doctor.steps import file_commands, links_and_mounts
 from symphony_doctor.steps.containers import Containers, pod_of
 from symphony_doctor.steps.edits import with_line_and_value
 from symphony_doctor.steps.file_commands import CopyCommands, FileCommand, script_command
@@ -367,7 +367,7 @@ class _CommandBuilder:
         path = self._path(step.node, step.path)
         target = self._path(step.node, step.target)
         if self._is_link_or_mount(step.node, path) or self._is_link_or_mount(step.node, target):
-            yield from self._change(step.node, fixed_directories.move(path, target), path, target)
+            yield from self._change(step.node, links_and_mounts.move(path, target), path, target)
             return
         # a series of moves into one directory creates it only once
         parent = posixpath.dirname(target)
@@ -421,9 +421,9 @@ class _CommandBuilder:
         replaces_whole_target = not step.members
         if replaces_whole_target and self._containers.is_mount_point(step.to, target):
             # a backup beside it would be outside the volume, so the copy fails unless the volume is empty
-            return fixed_directories.copy(path, target, kept="", is_on_one_host=is_local)
+            return links_and_mounts.copy(path, target, kept="", is_on_one_host=is_local)
         if replaces_whole_target and self._is_link_or_mount(step.to, target):
-            return fixed_directories.copy(path, target, kept=backup_path, is_on_one_host=is_local)
+            return links_and_mounts.copy(path, target, kept=backup_path, is_on_one_host=is_local)
         return file_commands.copy(path, target, step.members, kept=backup_path, is_on_one_host=is_local)
 
     def _is_link_or_mount(self, name: str | None, path: str) -> bool:

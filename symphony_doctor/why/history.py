@@ -14,7 +14,7 @@ from symphony_doctor.model.lookup import items_of, reported_consumers
 from symphony_doctor.model.timeline import DOWN, Absence, Episode
 from symphony_doctor.model.words import join_names
 from symphony_doctor.reports._words import duration
-from symphony_doctor.reports.episode_words import headline_of
+from symphony_doctor.reports.episode_text import headline_of
 from symphony_doctor.why.context import Note, RequestContext, fault_note, possible_cause, unchecked_note
 
 _RECENT_SECONDS: Final = 900.0

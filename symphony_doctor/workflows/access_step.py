@@ -26,8 +26,8 @@ from symphony_doctor.model.keys import push_cost, trusted_signers
 from symphony_doctor.model.offers import ssh_options
 from symphony_doctor.model.words import plural
 from symphony_doctor.reports._summary import access_problems
-from symphony_doctor.safety.blind_restart import is_cut_off
 from symphony_doctor.safety.gate import Gate
+from symphony_doctor.safety.system_account_restart import is_cut_off
 from symphony_doctor.workflows.next_command import has_other_hosts
 
 _NEVER_PROPOSED: Final = frozenset({"--ssh", "--sudo", "--lasting-keys"})

@@ -108,7 +108,7 @@ async def with_feasible_commands(
     needs_dry_runs = is_live and any(root.is_offered or root.join_arguments for root in offered.roots)
     if not needs_dry_runs:
         return offered
-    from symphony_doctor.workflows.fix.obstacles import find_dry_run_refusals
+    from symphony_doctor.workflows.fix.dry_runs import find_dry_run_refusals
 
     refusals = await find_dry_run_refusals(offered, cluster, request)
     if not refusals:

@@ -266,8 +266,8 @@ def _command_to_add_key(report: Report, cluster: Cluster, request: Request) -> t
         return ()
     if any(map(_comes_before_access, report.findings)):
         return ()
-    from symphony_doctor.safety.blind_restart import lacking_files, refusal_of_key_restart
     from symphony_doctor.safety.gate import Gate
+    from symphony_doctor.safety.system_account_restart import lacking_files, refusal_of_key_restart
 
     gate = Gate(cluster, is_preview=True)
     read_nodes = [node for node in cluster.nodes if isinstance(node.account_files, Seen)]

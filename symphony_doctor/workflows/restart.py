@@ -35,9 +35,9 @@ from symphony_doctor.model.version_defaults import upgrade_risks
 from symphony_doctor.model.words import first_few, plural
 from symphony_doctor.operations.shell import NodeShell
 from symphony_doctor.reports._words import listing
-from symphony_doctor.safety.blind_restart import is_cut_off, lacking_files, reports_no_streams
 from symphony_doctor.safety.gate import AcceptedRisks, Gate, GateRefusal, RefusalKind
 from symphony_doctor.safety.removal import MIN_FAULT_TOLERANT
+from symphony_doctor.safety.system_account_restart import is_cut_off, lacking_files, reports_no_streams
 from symphony_doctor.workflows.access_step import (
     diagnosis_command_line,
     keys_lines,

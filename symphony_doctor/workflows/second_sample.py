@@ -11,7 +11,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from symphony_doctor.console.progress import checking_notice, with_progress_display
-from symphony_doctor.engine.lasting import (
+from symphony_doctor.engine.confirmation import (
     findings_to_confirm,
     refutes,
     run_and_confirm,

@@ -8,8 +8,8 @@ from symphony_doctor.changes.repair_options import RepairOptions
 from symphony_doctor.changes.system_access import lacks_system_account, plan_key
 from symphony_doctor.model.action import Refusal
 from symphony_doctor.model.command import Operation
-from symphony_doctor.safety.blind_restart import refusal_of_key_restart
 from symphony_doctor.safety.gate import Gate
+from symphony_doctor.safety.system_account_restart import refusal_of_key_restart
 from symphony_doctor.testing import changed
 from tests.recorded.operators import Operator
 

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from symphony_doctor.model.evidence import Missing, Reason
 from symphony_doctor.model.finding import Gap, Severity
 from symphony_doctor.reports.text.screen import to_screen
-from symphony_doctor.safety import blind_restart
+from symphony_doctor.safety import system_account_restart
 from symphony_doctor.workflows.fix.offers import with_fix_commands
 from symphony_doctor.workflows.next_command import with_next_command
 from tests.measure.following.screens import Screen
@@ -59,7 +59,7 @@ def test_a_healthy_cluster_is_the_time_for_credentials():
 
 
 def test_credentials_is_not_offered_if_it_would_refuse(monkeypatch):
-    monkeypatch.setattr(blind_restart, "refusal_of_key_restart", lambda *_: "it has data in memory")
+    monkeypatch.setattr(system_account_restart, "refusal_of_key_restart", lambda *_: "it has data in memory")
     assert lines_of(healthy("symphony-seed-ssh"), "--ssh")[-1].startswith("To see more, the doctor needs")
 
 

@@ -8,8 +8,8 @@ import tarfile
 
 import pytest
 
-from symphony_doctor.backup.kept import export as exporting
-from symphony_doctor.backup.kept.export import StreamLocation, export_streams
+from symphony_doctor.backup.restore_points import export as exporting
+from symphony_doctor.backup.restore_points.export import StreamLocation, export_streams
 from symphony_doctor.errors import NotDoneError
 from symphony_doctor.formats.nats import s2
 from symphony_doctor.formats.nats.message_block import TOMBSTONE

@@ -10,7 +10,7 @@ from itertools import count
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.backup import obstacles
+from symphony_doctor.backup import restore_problems
 from symphony_doctor.backup.shortfall import has_expired, require_messages
 from symphony_doctor.backup.stream_copy import write_file
 from symphony_doctor.formats.backup_manifest import BackupManifest, SavedConsumer, SavedStream
@@ -93,7 +93,7 @@ def test_an_unreadable_archive_excuses_nothing(tmp_path):
     assert compare(backup, 5) == (5, [])
     with pytest.raises(RequestFailed):
         compare(backup, 4)
-    assert "cannot be read" in obstacles.add_restore_warnings(backup, [], Room.of((), (), ())).warnings[0]
+    assert "cannot be read" in restore_problems.add_restore_warnings(backup, [], Room.of((), (), ())).warnings[0]
 
 
 def test_a_tar_file_has_the_positions_of_its_consumers():
@@ -107,7 +107,7 @@ def test_a_tar_file_has_the_positions_of_its_consumers():
 
 @pytest.mark.parametrize("ttl", [b"", b"60", b"1h30m", b"Never", b"soon", b"-1", b"5ms", b"0", b"\xff"])
 def test_a_ttl_that_the_server_cannot_parse(ttl, tmp_path):
-    warnings = obstacles.add_restore_warnings(
+    warnings = restore_problems.add_restore_warnings(
         backup_of(tmp_path, {"allow_msg_ttl": True}, b"Nats-TTL: " + ttl), [], Room.of((), (), ())
     ).warnings
     assert ["Nats-TTL is not valid" in it for it in warnings] == (
@@ -116,10 +116,10 @@ def test_a_ttl_that_the_server_cannot_parse(ttl, tmp_path):
 
 
 def test_without_time_an_archive_is_read_only_on_suspicion(tmp_path, monkeypatch):
-    monkeypatch.setattr(obstacles, "thread_time", count().__next__)
+    monkeypatch.setattr(restore_problems, "thread_time", count().__next__)
     backup = backup_of(tmp_path, {"sources": [{"name": "O"}]}, b"a: " + b"x" * 100)
-    assert "--restore-test" in obstacles.add_restore_warnings(backup, [backup], Room.of((), (), ())).warnings[0]
+    assert "--restore-test" in restore_problems.add_restore_warnings(backup, [backup], Room.of((), (), ())).warnings[0]
     before = replace(backup.manifest, limits={"max_payload": 200})
     for _ in ("the limit was lowered", "the last backup has warned"):
-        before = obstacles.add_restore_warnings(backup, [Backup(tmp_path, before)], Room.of((), (), ()))
+        before = restore_problems.add_restore_warnings(backup, [Backup(tmp_path, before)], Room.of((), (), ()))
         assert ["to 118," in each for each in before.warnings] == [True]

@@ -6,9 +6,9 @@ import asyncio
 from typing import Final
 
 from symphony_doctor.backup.memory_streams import replay
-from symphony_doctor.backup.obstacles import find_restore_problem
 from symphony_doctor.backup.restore.capacity import has_room_beside, load_refusal
 from symphony_doctor.backup.restore.stream import LIMITS_OF_TIER, Loader
+from symphony_doctor.backup.restore_problems import find_restore_problem
 from symphony_doctor.formats.backup_manifest import SavedStream
 from symphony_doctor.formats.nats.api_responses import Config
 from symphony_doctor.jetstream.client import JetStreamClient

@@ -6,11 +6,11 @@ from collections.abc import Container, Sequence
 
 from msgspec import Struct
 
-from symphony_doctor.changes.footprints import node_at
 from symphony_doctor.changes.launches import StoppedNode
 from symphony_doctor.changes.restarter import Restarter, operation_for
 from symphony_doctor.changes.runner.checklist import Checklist
 from symphony_doctor.changes.runner.step import ChangeStep, RollbackLine, Setback
+from symphony_doctor.changes.server_resources import node_at
 from symphony_doctor.changes.session import ChangeSession, ConfirmedChange, GateRefused
 from symphony_doctor.jetstream.errors import FAILURES
 from symphony_doctor.model.cluster import Cluster, Node

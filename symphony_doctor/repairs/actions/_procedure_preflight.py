@@ -16,7 +16,7 @@ from symphony_doctor.repairs.actions._procedure_steps import ExecutableStep, pat
 from symphony_doctor.safety.copy_room import lack_of_room, reserved_on
 from symphony_doctor.safety.server_files import versions_in
 from symphony_doctor.steps.file_commands import remains_of
-from symphony_doctor.steps.fixed_directories import INCOMING
+from symphony_doctor.steps.links_and_mounts import INCOMING
 
 
 async def require_feasible(steps: Sequence[ExecutableStep], action_io: ActionIO, cluster: Cluster) -> None:

@@ -8,7 +8,7 @@ from msgspec import Struct
 
 from symphony_doctor.model.timeline import Episode, Timeline
 from symphony_doctor.reports._words import clock
-from symphony_doctor.reports.episode_words import (
+from symphony_doctor.reports.episode_text import (
     absent_text,
     episode_text,
     event_lines,

@@ -11,7 +11,7 @@ from rich.cells import cell_len
 from symphony_doctor.formats.printable import one_line
 from symphony_doctor.model.timeline import DAY, Episode, Timeline
 from symphony_doctor.reports._words import clock
-from symphony_doctor.reports.episode_words import (
+from symphony_doctor.reports.episode_text import (
     absent_text,
     cause_text,
     episode_text,

@@ -19,7 +19,7 @@ from symphony_doctor import __version__
 from symphony_doctor.backup import folder as folders
 from symphony_doctor.backup.identity import Encryption, encrypt_identity
 from symphony_doctor.backup.node_files import NodeConfigFiles, read_node_files, save_node, server_limits
-from symphony_doctor.backup.obstacles import add_restore_warnings
+from symphony_doctor.backup.restore_problems import add_restore_warnings
 from symphony_doctor.backup.retention.policy import (
     BackupRemoval,
     BackupRetention,

@@ -15,11 +15,11 @@ from typing import Any, Final
 from msgspec import Struct
 from msgspec.structs import asdict, replace
 
-from symphony_doctor.backup.obstacles import account_limits
 from symphony_doctor.backup.restore.capacity import consumer_replicas, saved_replicas
 from symphony_doctor.backup.restore.origins import Key
 from symphony_doctor.backup.restore.plan import account_names, needs_new_server
 from symphony_doctor.backup.restore.stream import LoadedStream, Loader
+from symphony_doctor.backup.restore_problems import account_limits
 from symphony_doctor.backup.save.text import reasons_document
 from symphony_doctor.backup.saved_gaps import Gaps
 from symphony_doctor.errors import InputError

@@ -12,8 +12,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from symphony_doctor.backup.kept.export import Export, StreamLocation, export_streams
 from symphony_doctor.backup.restore.capacity import fit_streams
+from symphony_doctor.backup.restore_points.export import Export, StreamLocation, export_streams
 from symphony_doctor.changes.access import missing_credentials
 from symphony_doctor.changes.session import ChangeSession, ConfirmedChange
 from symphony_doctor.changes.system_access import KeyPlan, adding_key, lacks_system_account, plan_key
@@ -34,7 +34,7 @@ from symphony_doctor.safety.node_store import StreamKey, are_stored_streams_know
 from symphony_doctor.safety.prediction import Prediction
 from symphony_doctor.safety.room import NodeRoom, Room
 from symphony_doctor.sources.nats.credentials import Credentials
-from symphony_doctor.workflows.backup.kept_streams import restore_from_points, snapshot_folder
+from symphony_doctor.workflows.backup.restore_point_streams import restore_from_points, snapshot_folder
 
 _START_SECONDS: Final = 300.0
 _ORPHAN_CLEANUP_SECONDS: Final = 60.0

@@ -17,8 +17,8 @@ from symphony_doctor.model.plan import PlannedStep, RefusedStep
 from symphony_doctor.model.steps import DeriveConfiguration
 from symphony_doctor.operations.shell import NodeFailed, NodeShell
 from symphony_doctor.repairs.actions.procedure import steps_in
+from symphony_doctor.repairs.dry_run import DryRun
 from symphony_doctor.repairs.plan import refuse_step
-from symphony_doctor.repairs.rehearsal import DryRun
 from symphony_doctor.workflows.fix.planner import WholePlan
 
 _MAX_LINES: Final = 40

@@ -28,10 +28,10 @@ from symphony_doctor.model.steps import ChangeOwner
 from symphony_doctor.operations.shell import NodeShell
 from symphony_doctor.repairs.actions.procedure import steps_in
 from symphony_doctor.repairs.plan import first_remedy, make_plan, proposals, refuse_finding
-from symphony_doctor.safety.blind_restart import uncompared_replicas
 from symphony_doctor.safety.gate import AcceptedRisks, Gate, RefusalKind
 from symphony_doctor.safety.rollouts import rollout_after_start
 from symphony_doctor.safety.scaled_down import dropped_pods
+from symphony_doctor.safety.system_account_restart import uncompared_replicas
 from symphony_doctor.sources.nats.credentials import Credentials
 from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.fix.partial_edits import with_one_rebuild_each, without_edits, without_partial_edits

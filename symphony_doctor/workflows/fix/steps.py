@@ -6,8 +6,8 @@ from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager
 
 from symphony_doctor.changes.access import RepairAccess
-from symphony_doctor.changes.footprints import node_at
 from symphony_doctor.changes.runner.step import ChangeStep, ChecklistLine, RollbackLine, Setback, StepKey
+from symphony_doctor.changes.server_resources import node_at
 from symphony_doctor.changes.session import ConfirmedChange
 from symphony_doctor.derivation.node_files import compose_files
 from symphony_doctor.engine.load import load_actions

@@ -10,7 +10,7 @@ from unittest.mock import AsyncMock
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.changes import safety_net
+from symphony_doctor.changes import start_protection
 from symphony_doctor.changes.session import ConfirmedChange, GateRefused
 from symphony_doctor.errors import NotDoneError
 from symphony_doctor.model import timing
@@ -117,7 +117,7 @@ with_all_tools = pytest.mark.parametrize("tools", TOOLS)
 @pytest.fixture
 def node(tmp_path, monkeypatch, tools):
     monkeypatch.setattr(timing, "ORPHAN_CLEANUP", 0.0)
-    monkeypatch.setattr(safety_net, "_ORPHAN_CLEANUP_SECONDS", 0.0)
+    monkeypatch.setattr(start_protection, "_ORPHAN_CLEANUP_SECONDS", 0.0)
     monkeypatch.setattr(services, "ENDING_SECONDS", 0.0)
     return Node(tmp_path, install_tools(tools, tmp_path / "programs"))
 
@@ -287,7 +287,7 @@ def test_a_node_whose_files_were_not_read_in_time_counts_as_changed(node):
 
 
 def test_a_container_that_has_no_shell_while_it_is_down_is_started(node, monkeypatch):
-    monkeypatch.setattr(safety_net, "is_container", lambda _: True)
+    monkeypatch.setattr(start_protection, "is_container", lambda _: True)
     monkeypatch.setattr(NodeShell, "exists", AsyncMock(side_effect=NodeFailed("the container is not running")))
     node.cluster = without(node.cluster, "node2")
     asyncio.run(ConfirmedChange(node.session).start(node.shell, OUTAGE))
@@ -417,7 +417,7 @@ def test_expiry_and_compaction_are_no_loss_although_no_leader_is_seen(
         records = [record._replace(time=node.cluster.observed_at - 100) for record in blocks.messages(sequences)]
         (node.stream / "msgs/10.blk").write_bytes(blocks.block("S", 10, records))
 
-    monkeypatch.setattr(safety_net.risky_start, "assigned_streams", lambda _: {StreamKey(USER, node.stream.name)})
+    monkeypatch.setattr(start_protection.risky_start, "assigned_streams", lambda _: {StreamKey(USER, node.stream.name)})
     (node.stream / "meta.inf").write_text(f'{{"num_replicas":1,"max_age":{max_age_seconds * 10**9}}}')
     write([1, 2, 3])
     node.rename()

@@ -20,9 +20,9 @@ from symphony_doctor.api import (
     Risk,
     Seen,
 )
+from symphony_doctor.engine.confirmation import unconfirmed_checks
 from symphony_doctor.engine.diagnose import diagnose
 from symphony_doctor.engine.explain import explain
-from symphony_doctor.engine.lasting import unconfirmed_checks
 from symphony_doctor.engine.safeguard import safeguard
 from symphony_doctor.model.cluster import ONE_SAMPLE
 from symphony_doctor.model.evidence import EvidenceState, Missing

@@ -24,8 +24,8 @@ from symphony_doctor.api import (
     Seen,
     StreamKey,
 )
+from symphony_doctor.engine.confirmation import unconfirmed_checks
 from symphony_doctor.engine.diagnose import diagnose
-from symphony_doctor.engine.lasting import unconfirmed_checks
 from symphony_doctor.model.action import Refusal
 from symphony_doctor.model.cluster import ONE_SAMPLE
 from symphony_doctor.model.identity import Located

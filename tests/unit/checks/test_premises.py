@@ -16,7 +16,7 @@ from symphony_doctor.model.steps import (
     MoveAside,
     Nats,
 )
-from symphony_doctor.safety.premises import check_preconditions
+from symphony_doctor.safety.preconditions import check_preconditions
 from symphony_doctor.testing import USER, changed, healthy
 
 from .node_data import node_of

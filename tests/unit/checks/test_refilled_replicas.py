@@ -9,8 +9,8 @@ from symphony_doctor.api import Affected, Cluster, LogEvent, LogKind, Operation,
 from symphony_doctor.model.evidence import Missing, Reason
 from symphony_doctor.model.jetstream import Position
 from symphony_doctor.model.log import INDEX_REBUILT
-from symphony_doctor.safety.blind_restart import refusal_of_key_restart
 from symphony_doctor.safety.gate import Gate
+from symphony_doctor.safety.system_account_restart import refusal_of_key_restart
 from symphony_doctor.testing import NOW, changed, healthy, judge
 from symphony_doctor.testing.parts import log
 

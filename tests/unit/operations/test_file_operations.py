@@ -40,7 +40,7 @@ from symphony_doctor.operations.shell import NodeFailed, NodeShell
 from symphony_doctor.repairs.actions._procedure_preflight import require_feasible
 from symphony_doctor.repairs.actions._procedure_steps import execute_step
 from symphony_doctor.sources.node.directory import NodeDirectory
-from symphony_doctor.steps import file_commands, fixed_directories, manual_changes
+from symphony_doctor.steps import file_commands, links_and_mounts, manual_changes
 from symphony_doctor.steps.file_commands import CommandArguments, FileCommand
 from symphony_doctor.steps.render import RemedyRenderer
 from symphony_doctor.testing import healthy
@@ -182,7 +182,7 @@ def test_a_printed_step_fits_a_screen(gnu: Hosts, step: AnyStep) -> None:
 
 
 def test_the_printed_move_of_a_fixed_directory_fits_a_screen() -> None:
-    for command in fixed_directories.move("/opt/symphony/storage/jetstream", f"/data/nats.before-{MARK}/jetstream"):
+    for command in links_and_mounts.move("/opt/symphony/storage/jetstream", f"/data/nats.before-{MARK}/jetstream"):
         assert rows_of(shell_line("sudo", *command.printed)) <= 24
 
 

@@ -17,9 +17,9 @@ from typing import Final
 from msgspec import Struct
 
 from symphony_doctor import polling
-from symphony_doctor.changes.footprints import config_of, node_at, store_of
-from symphony_doctor.changes.kept_streams import compare_point, logged_streams, store_beside
 from symphony_doctor.changes.launches import Launches
+from symphony_doctor.changes.restore_point_comparison import compare_point, logged_streams, store_beside
+from symphony_doctor.changes.server_resources import config_of, node_at, store_of
 from symphony_doctor.errors import NotDoneError
 from symphony_doctor.formats.nats.raft_state import RaftStateError, parse_peers
 from symphony_doctor.model import timing

@@ -18,8 +18,6 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from symphony_doctor.backup.kept.export import StreamLocation, export_streams
-from symphony_doctor.backup.kept.presence import has_messages, has_reached
 from symphony_doctor.backup.restore.follower_plan import whole_plan
 from symphony_doctor.backup.restore.gaps import lacks_messages
 from symphony_doctor.backup.restore.history import Recorder
@@ -35,6 +33,8 @@ from symphony_doctor.backup.restore.plan import (
 )
 from symphony_doctor.backup.restore.result import RestoreResult
 from symphony_doctor.backup.restore.run import LOGIN_LASTS
+from symphony_doctor.backup.restore_points.export import StreamLocation, export_streams
+from symphony_doctor.backup.restore_points.presence import has_messages, has_reached
 from symphony_doctor.changes import journal as journals
 from symphony_doctor.changes.session import ChangeSession, ConfirmedChange
 from symphony_doctor.errors import NotDoneError

@@ -18,9 +18,9 @@ from typing import IO, Final
 
 from msgspec import Struct
 
-from symphony_doctor.backup.kept.stream_files import Files, ReplicaFiles
 from symphony_doctor.backup.node_files import read_store_keys
 from symphony_doctor.backup.restore.origins import Key
+from symphony_doctor.backup.restore_points.stream_files import Files, ReplicaFiles
 from symphony_doctor.backup.save.run import usable_space
 from symphony_doctor.backup.stream_copy import create, make_directory, write_file
 from symphony_doctor.errors import NotDoneError

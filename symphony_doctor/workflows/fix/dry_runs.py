@@ -22,8 +22,8 @@ from symphony_doctor.model.finding import Remedy
 from symphony_doctor.model.plan import RefusedStep
 from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.operations.shell import NodeFailed
+from symphony_doctor.repairs.dry_run import DryRun
 from symphony_doctor.repairs.plan import proposals, repair_of
-from symphony_doctor.repairs.rehearsal import DryRun
 from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.fix.restarts import restarts_for
 

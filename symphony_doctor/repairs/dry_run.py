@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from typing import cast
 
-from symphony_doctor.changes.safety_net import StartProtectionState, StartRisks
+from symphony_doctor.changes.start_protection import StartProtectionState, StartRisks
 from symphony_doctor.derivation.node_files import compose_files
 from symphony_doctor.model.action import ActionIO, ActionStep, RepairRefused
 from symphony_doctor.model.cluster import Cluster
