@@ -23,7 +23,7 @@ from symphony_doctor.formats import symphony_config
 from symphony_doctor.formats.nats import nkey
 from symphony_doctor.formats.secrets import find
 from symphony_doctor.formats.secrets.detector import detect
-from symphony_doctor.secrets.redaction import Secrets
+from symphony_doctor.formats.secrets.redaction import Secrets
 from tests.fuzz.readers import QUICK
 from tests.support.secret_scan import scan
 

@@ -18,7 +18,7 @@ from functools import partial
 from pathlib import Path
 
 from benchmarks._paired import alternate, milliseconds, print_ratio, ratios
-from symphony_doctor.jetstream.concurrency import for_each
+from symphony_doctor.changes.jetstream.concurrency import for_each
 from symphony_doctor.lab import buckets, control, sample_data
 from symphony_doctor.lab.cluster import Lab
 

@@ -15,8 +15,8 @@ from pathlib import Path
 from nats.aio.client import Client
 
 from benchmarks._paired import print_ratio, quartiles, ratios
+from symphony_doctor.changes.jetstream.client import JetStreamClient, until
 from symphony_doctor.formats.nats.api_responses import ListPage, StreamInfo
-from symphony_doctor.jetstream.client import JetStreamClient, until
 from symphony_doctor.lab import buckets
 from symphony_doctor.lab.cluster import Lab
 

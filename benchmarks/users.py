@@ -20,7 +20,7 @@ from pathlib import Path
 import nats.errors
 
 from benchmarks._paired import print_ratio, quartiles, usage
-from symphony_doctor.jetstream.concurrency import for_each
+from symphony_doctor.changes.jetstream.concurrency import for_each
 from symphony_doctor.lab import buckets, control, identity, layout, sample_data
 from tests.hosts.lab import HostLab, lab_of_hosts
 from tests.hosts.machine import why_impossible

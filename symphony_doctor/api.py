@@ -15,8 +15,8 @@ import inspect
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import TypeVar
 
-from symphony_doctor.compare import SettingDifference, differences
 from symphony_doctor.formats.logs.messages import store_reason
+from symphony_doctor.formats.setting_comparison import SettingDifference, differences
 from symphony_doctor.model.accounts import Account, AccountFile
 from symphony_doctor.model.action import (
     Access,
@@ -178,6 +178,7 @@ from symphony_doctor.model.steps import (
 from symphony_doctor.model.stored_copy import Affected, BlockDamage, DamageKind, StoredCopies, StoredCopy
 from symphony_doctor.model.traits import DamagedFiles, RequestEffect, Traits, default_link
 from symphony_doctor.model.words import first_few, join_names, plural
+from symphony_doctor.remedies.containers import pod_of, start_pod
 from symphony_doctor.safety.chains import IncompleteChain, incomplete_chains
 from symphony_doctor.safety.next_start import (
     SeparatingSetting,
@@ -189,7 +190,6 @@ from symphony_doctor.safety.next_start import (
 from symphony_doctor.safety.node_store import StreamKey, former_system_account, held_streams, will_be_clustered
 from symphony_doctor.safety.prediction import Prediction
 from symphony_doctor.safety.preflight import Need, PreflightVerdict, Shortage, preflight_scaling, preflight_unmeasured
-from symphony_doctor.steps.containers import pod_of, start_pod
 
 VERSION = 20
 """The API version. Each addition raises it, and nothing is removed. See docs/writing-a-check.md."""

@@ -24,8 +24,8 @@ def main() -> None:
     try:
         _configure_interpreter()
         from symphony_doctor.cli.main import main as run  # noqa: PLC0415 - the slow import
-        from symphony_doctor.console.launcher import HANDOVER_OPTION, find_launcher  # noqa: PLC0415
         from symphony_doctor.model.offers import launched_by  # noqa: PLC0415
+        from symphony_doctor.output.terminal.launcher import HANDOVER_OPTION, find_launcher  # noqa: PLC0415
 
         _handle_termination_signals()
         # how the user has started the doctor, so that the commands which it suggests are written the same way
@@ -33,7 +33,7 @@ def main() -> None:
         # a doctor that starts itself again through sudo hands its state over in the first argument
         is_handover = len(sys.argv) > 1 and sys.argv[1].startswith(HANDOVER_OPTION)
         if is_handover:
-            from symphony_doctor.console.elevation import take_over  # noqa: PLC0415
+            from symphony_doctor.output.terminal.elevation import take_over  # noqa: PLC0415
 
             handover_argument = sys.argv.pop(1)
             launcher = take_over(handover_argument, launcher)
@@ -62,7 +62,7 @@ def _configure_interpreter() -> None:
 
 def _handle_termination_signals() -> None:
     """Let SIGTERM and SIGHUP end the doctor in an orderly way, unless they are ignored or have a handler."""
-    from symphony_doctor.console.hangup import discard_terminal_output  # noqa: PLC0415
+    from symphony_doctor.output.terminal.hangup import discard_terminal_output  # noqa: PLC0415
 
     def hang_up(number: int, frame: FrameType | None) -> None:
         discard_terminal_output()

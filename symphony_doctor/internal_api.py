@@ -86,6 +86,17 @@ from symphony_doctor.model.subjects import covers, overlap, own_subjects, select
 from symphony_doctor.model.units import unit_of, unit_start
 from symphony_doctor.model.unloaded import missed_streams, unloaded_reservations, unloaded_streams
 from symphony_doctor.model.version_defaults import has_consumer_limit, upgrade_risks
+from symphony_doctor.remedies.manual_changes import (
+    change_owner_like,
+    copy_if_absent,
+    remove_byte_order_mark,
+    remove_file,
+    restrict_file,
+)
+from symphony_doctor.remedies.nats_versions import has_newer_settings, keeping_settings
+from symphony_doctor.remedies.rebuild import rebuild
+from symphony_doctor.remedies.rebuild_data import owner_repair, owners_after_stop
+from symphony_doctor.remedies.stream_edit import edit_stream, is_plain_bucket
 from symphony_doctor.safety.data_identity import DataIdentity, identity_in
 from symphony_doctor.safety.dropped_settings import DroppedSetting, dropped_settings, lost_at_last_start
 from symphony_doctor.safety.file_damage import (
@@ -131,17 +142,6 @@ from symphony_doctor.safety.system_account_restart import replicas_with_gaps, un
 from symphony_doctor.safety.tls_nodes import with_wrong_name
 from symphony_doctor.safety.unit_faults import UnitFault, blocking_unit_fault, unit_faults
 from symphony_doctor.safety.vanished_stores import CATCH_UP_SECONDS, VanishedStores
-from symphony_doctor.steps.manual_changes import (
-    change_owner_like,
-    copy_if_absent,
-    remove_byte_order_mark,
-    remove_file,
-    restrict_file,
-)
-from symphony_doctor.steps.nats_versions import has_newer_settings, keeping_settings
-from symphony_doctor.steps.rebuild import rebuild
-from symphony_doctor.steps.rebuild_data import owner_repair, owners_after_stop
-from symphony_doctor.steps.stream_edit import edit_stream, is_plain_bucket
 
 T = TypeVar("T")
 

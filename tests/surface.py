@@ -15,16 +15,17 @@ from pathlib import Path
 import click
 from prometheus_client.parser import text_string_to_metric_families
 
-from symphony_doctor import api, errors, testing
+from symphony_doctor import api, testing
 from symphony_doctor.cli.main import cli
-from symphony_doctor.engine.diagnose import diagnose
+from symphony_doctor.common import errors
+from symphony_doctor.diagnosis.engine.diagnose import diagnose
 from symphony_doctor.formats import inventory
 from symphony_doctor.lab.faults import FAULTS
 from symphony_doctor.model.judging import Judging, Mute
 from symphony_doctor.model.report import Report
-from symphony_doctor.reports import comparison, json_v1
-from symphony_doctor.reports.nagios import PluginStatus
-from symphony_doctor.reports.prometheus import to_prometheus
+from symphony_doctor.output.reports import comparison, json_v1
+from symphony_doctor.output.reports.nagios import PluginStatus
+from symphony_doctor.output.reports.prometheus import to_prometheus
 from symphony_doctor.sources.bundle import read_bundle
 from symphony_doctor.workflows.check_selection import load_checks
 from symphony_doctor.workflows.gather import cluster_of

@@ -14,10 +14,10 @@ from pathlib import Path
 
 sys.path.append(str(Path(__file__).parents[1]))  # last: the installed package stands before the tree
 from symphony_doctor.api import Check
-from symphony_doctor.engine.load import load
-from symphony_doctor.engine.providers import installed_providers
+from symphony_doctor.diagnosis.engine.load import load
+from symphony_doctor.diagnosis.engine.providers import installed_providers
 from symphony_doctor.formats.inventory import schema
-from symphony_doctor.reports.check_list import TRANSIENT, because_text, needs_text
+from symphony_doctor.output.reports.check_list import TRANSIENT, because_text, needs_text
 from tools.evidence_fields import reference
 from tools.generated import ROOT, write_stale
 from tools.proofs import PROOFS, Proof

@@ -1,4 +1,4 @@
-"""Writes symphony_doctor/bundles/vocabulary.txt: the words of sentences that ``bundle collect --anonymize`` keeps.
+"""Writes sources/bundles/vocabulary.txt: the words of sentences that ``bundle collect --anonymize`` keeps.
 
 ``python tools/make_vocabulary.py NATS_SERVER GO SCOWL`` reads the sources of nats-server, those of Go (``$GOROOT/src``)
 and the word lists of SCOWL (Debian package ``scowl``). It needs the package ``faker``, whose names it leaves out.
@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Final
 
 ROOT: Final = Path(__file__).parents[1]
-FILE: Final = ROOT / "symphony_doctor" / "bundles" / "vocabulary.txt"
+FILE: Final = ROOT / "symphony_doctor" / "sources" / "bundles" / "vocabulary.txt"
 
 _GO_PACKAGES: Final = (
     *("bufio", "context", "crypto/tls", "crypto/x509", "encoding/json", "errors", "io", "io/fs", "net", "net/http"),

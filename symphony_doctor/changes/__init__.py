@@ -1,1 +1,1 @@
-"""The session of every change to a cluster: confirm, lock, diagnose again, stop nodes, record."""
+"""Everything that changes a cluster: the session of a change, repairs, joins and backups, and their tools."""

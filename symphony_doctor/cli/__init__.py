@@ -1,1 +1,1 @@
-"""The command line: entry point, shared options, inventory, discovery of nodes, and exit status."""
+"""The command line: one module for each subcommand in ``commands``, and their shared options."""

@@ -12,12 +12,12 @@ import click
 
 from symphony_doctor.cli.options import Option
 from symphony_doctor.cli.user_path import UserPath
-from symphony_doctor.console.output import os_error_message
-from symphony_doctor.errors import InputError, UsageError
-from symphony_doctor.terminal.prose import print_notice
+from symphony_doctor.common.errors import InputError, UsageError
+from symphony_doctor.output.terminal.output import os_error_message
+from symphony_doctor.output.terminal.prose import print_notice
 
 if TYPE_CHECKING:
-    from symphony_doctor.backup.identity import Encryption
+    from symphony_doctor.changes.backup.identity import Encryption
     from symphony_doctor.formats.backup_manifest import SavedIdentity
 
 BACKUP: Final = Option("--backup", metavar="DIR", type=UserPath())
@@ -34,8 +34,8 @@ def encryption_of(recipients: tuple[str, ...], passphrase_file: Path | None) -> 
 
     Warn of a passphrase that the user could not type at a restore. Raises ``UsageError`` and ``InputError``.
     """
-    from symphony_doctor.backup.identity import Encryption
-    from symphony_doctor.backup.passphrase import visible_passphrase
+    from symphony_doctor.changes.backup.identity import Encryption
+    from symphony_doctor.changes.backup.passphrase import visible_passphrase
 
     if passphrase_file is None:
         return Encryption(recipients) if recipients else None

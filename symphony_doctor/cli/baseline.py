@@ -7,14 +7,14 @@ from typing import TYPE_CHECKING
 
 from symphony_doctor.cli.options import Option
 from symphony_doctor.cli.user_path import expand_home
-from symphony_doctor.errors import InputError
+from symphony_doctor.common.errors import InputError
 from symphony_doctor.formats.position import NOT_JSON
 from symphony_doctor.model.evidence import Missing
 from symphony_doctor.sources.files.reading import read_text
 
 if TYPE_CHECKING:
     from symphony_doctor.model.report import Report
-    from symphony_doctor.reports.json_v1 import ReportV1
+    from symphony_doctor.output.reports.json_v1 import ReportV1
 
 _LIMIT = 256 * 1024 * 1024
 """Maximum bytes of a report."""
@@ -24,7 +24,7 @@ def read_report(path: Path) -> ReportV1:
     """Read a report from `run --format json`. Raises ``InputError`` if it is unreadable or invalid."""
     import msgspec
 
-    from symphony_doctor.reports.json_v1 import ReportV1
+    from symphony_doctor.output.reports.json_v1 import ReportV1
 
     text = read_text(path, _LIMIT)
     if isinstance(text, Missing):
@@ -48,6 +48,6 @@ def narrow(report: Report, baseline: ReportV1 | None) -> Report:
     """Return the report with only the changes since the baseline; the whole report without a baseline."""
     if baseline is None:
         return report
-    from symphony_doctor.reports.baseline import narrow_to_baseline_changes
+    from symphony_doctor.output.reports.baseline import narrow_to_baseline_changes
 
     return narrow_to_baseline_changes(report, baseline)

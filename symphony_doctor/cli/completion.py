@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 import click
 from click.shell_completion import BashComplete, CompletionItem, add_completion_class
 
-from symphony_doctor.errors import DoctorError
+from symphony_doctor.common.errors import DoctorError
 
 if TYPE_CHECKING:
     from symphony_doctor.sources.node.directory import NodeDirectory

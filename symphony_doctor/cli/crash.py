@@ -19,8 +19,8 @@ from typing import Any, Final
 import click
 
 from symphony_doctor import __version__
-from symphony_doctor.console.invocation import CommandInvocation
-from symphony_doctor.secrets.redaction import Secrets
+from symphony_doctor.formats.secrets.redaction import Secrets
+from symphony_doctor.output.terminal.invocation import CommandInvocation
 
 _QUOTED: Final = re.compile(r"""(?<!\w)['"].*['"]""", re.DOTALL)
 """From the first quotation mark to the last: a value may contain quotation marks itself."""

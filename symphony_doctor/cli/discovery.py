@@ -14,20 +14,20 @@ from msgspec.structs import replace
 
 from symphony_doctor.cli.login import LoginOptions, resolve_login
 from symphony_doctor.cli.privileges import ask_for_remote_sudo, command_with_sudo, needs_root
-from symphony_doctor.console.interrupts import run_interruptible
-from symphony_doctor.console.invocation import is_verbose
-from symphony_doctor.errors import UsageError
+from symphony_doctor.common.errors import UsageError
 from symphony_doctor.formats.printable import printable
 from symphony_doctor.model.evidence import EvidenceState, Missing, Reason
 from symphony_doctor.model.names import is_address
 from symphony_doctor.model.offers import launcher
 from symphony_doctor.model.words import join_names, plural
+from symphony_doctor.output.terminal.interrupts import run_interruptible
+from symphony_doctor.output.terminal.invocation import is_verbose
+from symphony_doctor.output.terminal.prose import print_notice
 from symphony_doctor.sources.discovery.search import DENIED, FoundNode, NodeSearch
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.observation import Address
 from symphony_doctor.sources.remote.host import SshHost, is_user_name
 from symphony_doctor.sources.slow_reads import SlowReads
-from symphony_doctor.terminal.prose import print_notice
 
 if TYPE_CHECKING:
     from symphony_doctor.sources.discovery.peers import Peers

@@ -13,7 +13,7 @@ from symphony_doctor.model.report import CheckStatus, Report
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from symphony_doctor.console.invocation import CommandInvocation
+    from symphony_doctor.output.terminal.invocation import CommandInvocation
 
 
 UNPROVEN = 3
@@ -32,14 +32,14 @@ def report_failure(message: str, status: int, arguments: Sequence[str], reason: 
     """
     if message:
         from symphony_doctor.formats.printable import printable
-        from symphony_doctor.terminal.prose import print_notice
+        from symphony_doctor.output.terminal.prose import print_notice
 
         print_notice(f"symphony-doctor: {redact_message(printable(message))}")
     # the failure can come before the options are parsed, so search the raw arguments, joined by NUL. This matches
     # `--format nagios`, `--format=nagios`, `-o nagios`, and short forms such as `-qonagios`
     is_nagios_format = re.search(r"(^|\0)(--format[=\0]|-[qv]*o\0?)nagios(\0|$)", "\0".join(arguments))
     if is_nagios_format:
-        from symphony_doctor.reports.nagios import PluginStatus, unknown
+        from symphony_doctor.output.reports.nagios import PluginStatus, unknown
 
         print(unknown(reason or message), end="")  # noqa: T201 - Nagios reads standard output
         return PluginStatus.UNKNOWN.value
@@ -62,7 +62,7 @@ def report_crash(error: Exception, status: int, arguments: Sequence[str], invoca
     """Report an error in the doctor's own code, with the path of the crash log, and return the status."""
     import os
 
-    from symphony_doctor.changes.journal import default_directory
+    from symphony_doctor.changes.session.journal import default_directory
     from symphony_doctor.cli.crash import place_of, traceback_of, write_crash_log
 
     if invocation.debug:
@@ -92,7 +92,7 @@ def exit_status(
     The format ``nagios`` has the statuses of a Nagios plugin, and ignores the threshold.
     """
     if format_ == "nagios":
-        from symphony_doctor.reports.nagios import status_of
+        from symphony_doctor.output.reports.nagios import status_of
 
         return status_of(report).value
     if report.is_interrupted:

@@ -13,12 +13,13 @@ from msgspec.structs import replace
 
 from symphony_doctor.cli.login import LoginOptions
 from symphony_doctor.cli.paths import balancer_file, new_node, node_at
-from symphony_doctor.errors import InputError, UsageError
+from symphony_doctor.common.errors import InputError, UsageError
 from symphony_doctor.formats.printable import printable
 from symphony_doctor.model.client_path import ClientEndpoint
 from symphony_doctor.model.evidence import Missing
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.judging import Judging, Mute, Threshold
+from symphony_doctor.output.terminal.prose import print_notice
 from symphony_doctor.sources.collect import public_address, server_address, ui_address
 from symphony_doctor.sources.files.reading import read_file, read_raw
 from symphony_doctor.sources.inventory_file import find_inventory
@@ -26,7 +27,6 @@ from symphony_doctor.sources.logs.files import LogFile
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.observation import Address
 from symphony_doctor.sources.remote.host import SCHEME, SshHost, is_remote
-from symphony_doctor.terminal.prose import print_notice
 
 if TYPE_CHECKING:
     from symphony_doctor.formats.inventory import NodeTable, SelectedProfile, TomlPath

@@ -14,7 +14,7 @@ from pathlib import Path
 from msgspec import Struct, field
 from msgspec.structs import replace
 
-from symphony_doctor.errors import UsageError
+from symphony_doctor.common.errors import UsageError
 from symphony_doctor.sources.collect import server_address
 from symphony_doctor.sources.nats.context import nats_context, read_nats_environment, selected_context
 from symphony_doctor.sources.nats.credentials import Credentials, Tls, checked_tls, creds_file, exposure, nkey_file

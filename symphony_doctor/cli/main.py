@@ -19,10 +19,10 @@ from symphony_doctor.cli.exit_status import INTERRUPTED, TERMINATIONS, redact_me
 from symphony_doctor.cli.short_help import add_short_help
 from symphony_doctor.cli.suggestions import SuggestingGroup, with_suggestion
 from symphony_doctor.cli.time_options import join_pasted_times
-from symphony_doctor.console.invocation import CommandInvocation
-from symphony_doctor.errors import DEFERRED, DeferredMessages, DoctorError, NotDoneError
+from symphony_doctor.common.errors import DEFERRED, DeferredMessages, DoctorError, NotDoneError
 from symphony_doctor.model.command import shell_line, with_own_program
 from symphony_doctor.model.offers import PROGRAM
+from symphony_doctor.output.terminal.invocation import CommandInvocation
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -128,7 +128,7 @@ def _import_command(name: str) -> ModuleType:
 
     They live until the process ends, and on a small cluster they are most of what a collection would scan.
     """
-    module = importlib.import_module(f"symphony_doctor.commands.{name.replace('-', '_')}")
+    module = importlib.import_module(f"symphony_doctor.cli.commands.{name.replace('-', '_')}")
     gc.freeze()
     return module
 
@@ -276,7 +276,7 @@ def _run(arguments: Sequence[str]) -> int:
 
 def _report_click_error(error: click.ClickException, arguments: Sequence[str]) -> int:
     """Print click's message about an invalid command line, with secrets masked, and return the exit status."""
-    from symphony_doctor.terminal.prose import wrapped_for
+    from symphony_doctor.output.terminal.prose import wrapped_for
 
     if isinstance(error, click.NoSuchOption):
         error = with_suggestion(error)
@@ -289,7 +289,7 @@ def _report_click_error(error: click.ClickException, arguments: Sequence[str]) -
 def _report_unforeseen(error: Exception, arguments: Sequence[str], invocation: CommandInvocation) -> int:
     """Report a crash. A full disk without a file name is reported as a failed write to standard output instead."""
     if isinstance(error, OSError) and error.errno in {errno.ENOSPC, errno.EDQUOT} and error.filename is None:
-        from symphony_doctor.console.output import discard_output, os_error_message
+        from symphony_doctor.output.terminal.output import discard_output, os_error_message
 
         discard_output()
         return report_failure(f"cannot write to standard output: {os_error_message(error)}", FAILED, arguments)

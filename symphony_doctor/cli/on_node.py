@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final
 
-from symphony_doctor.errors import defer_warning
+from symphony_doctor.common.errors import defer_warning
 from symphony_doctor.model.command import for_login_shell, shell_line
 from symphony_doctor.model.offers import PROGRAM
 from symphony_doctor.sources.connecting import current_tunnels, forwarding

@@ -10,7 +10,7 @@ import click
 
 from symphony_doctor.cli.time_options import DURATION
 from symphony_doctor.cli.user_path import UserPath
-from symphony_doctor.errors import UsageError
+from symphony_doctor.common.errors import UsageError
 from symphony_doctor.formats.patterns import lazy_pattern
 
 _SIZE = lazy_pattern(r"(\d{1,12})\s*([kmg]?)(?:i?b)?")

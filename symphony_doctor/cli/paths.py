@@ -7,9 +7,10 @@ from pathlib import Path
 from typing import Final
 
 from symphony_doctor.cli.user_path import expand_home
-from symphony_doctor.errors import UsageError
+from symphony_doctor.common.errors import UsageError
 from symphony_doctor.formats.printable import printable
 from symphony_doctor.model.evidence import EvidenceState, Missing
+from symphony_doctor.output.terminal.prose import print_notice
 from symphony_doctor.sources.files import packed
 from symphony_doctor.sources.files.file_system import LOCAL
 from symphony_doctor.sources.files.reading import directory_at
@@ -23,7 +24,6 @@ from symphony_doctor.sources.remote.container_host import (
     parse_container,
 )
 from symphony_doctor.sources.remote.host import SshUrlError, is_host_name, is_remote, parse
-from symphony_doctor.terminal.prose import print_notice
 
 _MAX_LISTED_NODES: Final = 5
 

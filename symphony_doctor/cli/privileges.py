@@ -11,11 +11,11 @@ import click
 
 from symphony_doctor.cli.exit_status import redact_message
 from symphony_doctor.cli.paths import is_local_node, new_node
-from symphony_doctor.console.interrupts import run_interruptible
-from symphony_doctor.console.invocation import CommandInvocation
 from symphony_doctor.model.command import shell_line
 from symphony_doctor.model.evidence import EvidenceState
 from symphony_doctor.model.offers import PROGRAM
+from symphony_doctor.output.terminal.interrupts import run_interruptible
+from symphony_doctor.output.terminal.invocation import CommandInvocation
 from symphony_doctor.sources.discovery.search import DENIED, NodeSearch
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.remote.host import SshHost
@@ -30,14 +30,14 @@ def use_local_sudo(named: Iterable[str] = ()) -> None:
     """
     if os.geteuid() == 0 or _repairs_without_root(named):
         return
-    from symphony_doctor.console.elevation import become_root
+    from symphony_doctor.output.terminal.elevation import become_root
 
     become_root(click.get_current_context().ensure_object(CommandInvocation).arguments)
 
 
 def _repairs_without_root(named: Iterable[str]) -> bool:
     """Tell whether this user has a journal and can change the local nodes. Root would not continue that journal."""
-    from symphony_doctor.changes import journal
+    from symphony_doctor.changes.session import journal
 
     if not os.path.exists(journal.default_directory(os.environ) / journal.NAME):  # noqa: PTH110 - it does not raise
         return False

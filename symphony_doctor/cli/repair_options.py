@@ -9,15 +9,15 @@ from typing import Any, Final
 
 import click
 
-from symphony_doctor.changes.repair_options import RepairOptions
+from symphony_doctor.changes.session.repair_options import RepairOptions
 from symphony_doctor.cli.completion import complete_nodes
 from symphony_doctor.cli.login import exposure_warnings
 from symphony_doctor.cli.options import Option, OptionSet
 from symphony_doctor.cli.user_path import UserPath
-from symphony_doctor.console.invocation import CommandInvocation, carry
 from symphony_doctor.formats.patterns import lazy_pattern
+from symphony_doctor.output.terminal.invocation import CommandInvocation, carry
+from symphony_doctor.output.terminal.prose import print_notice
 from symphony_doctor.sources.nats.credentials import creds_file
-from symphony_doctor.terminal.prose import print_notice
 
 _NAMED: Final = lazy_pattern(r"(?:([\w.-]+)=)?(.*)", re.DOTALL)
 

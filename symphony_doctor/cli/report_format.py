@@ -9,7 +9,7 @@ from typing import Any, Final
 import click
 
 from symphony_doctor.cli.options import OUTPUT, Option
-from symphony_doctor.terminal.prose import print_notice
+from symphony_doctor.output.terminal.prose import print_notice
 
 _FORMAT_OF_SUFFIX: Final = {
     ".html": "html",

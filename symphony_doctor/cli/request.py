@@ -35,10 +35,10 @@ from symphony_doctor.cli.login import LoginOptions, resolve_login
 from symphony_doctor.cli.paths import balancer_file, log_file, node_directories, with_absolute_path
 from symphony_doctor.cli.privileges import ask_for_remote_sudo, command_with, command_with_sudo, has_node_here
 from symphony_doctor.cli.user_path import expand_home
-from symphony_doctor.console.invocation import carry
-from symphony_doctor.errors import NoClusterError, UsageError
+from symphony_doctor.common.errors import NoClusterError, UsageError
 from symphony_doctor.formats.printable import printable
 from symphony_doctor.model.judging import DEFAULT_JUDGING
+from symphony_doctor.output.terminal.invocation import carry
 from symphony_doctor.sources.collect import public_address
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.remote.container_host import KUBERNETES, ContainerHost

@@ -16,7 +16,7 @@ from symphony_doctor.cli.privileges import has_node_here, use_local_sudo
 from symphony_doctor.cli.request import ClusterOptions, cluster_options
 from symphony_doctor.cli.time_options import DURATION
 from symphony_doctor.cli.user_path import UserPath
-from symphony_doctor.console.invocation import carry
+from symphony_doctor.output.terminal.invocation import carry
 
 SUDO: Final = Option("--sudo", is_flag=True, help="Become root with sudo on each node: here and through SSH.")
 NO_SEEDS: Final = Option("--no-seeds", is_flag=True, help="Do not make users from the seeds in symphony.config.")

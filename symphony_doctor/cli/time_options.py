@@ -11,7 +11,7 @@ from typing import Final
 import click
 
 from symphony_doctor.formats.times import TimeError, TimeForm, read_duration, read_time, trimmed
-from symphony_doctor.terminal.prose import print_notice
+from symphony_doctor.output.terminal.prose import print_notice
 
 TIME_FLAGS: Final = frozenset({"--since", "--until", "--at"})
 _MAX_WORDS: Final = 8

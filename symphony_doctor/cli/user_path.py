@@ -8,7 +8,7 @@ from typing import Any
 
 import click
 
-from symphony_doctor.console.invocation import CommandInvocation
+from symphony_doctor.output.terminal.invocation import CommandInvocation
 
 
 def expand_home(text: str) -> str:

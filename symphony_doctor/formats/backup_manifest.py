@@ -11,7 +11,7 @@ from typing import Annotated, Any, Final, Literal
 import msgspec
 from msgspec import Meta, Struct
 
-from symphony_doctor.errors import InputError
+from symphony_doctor.common.errors import InputError
 
 KIND: Final = "symphony-doctor backup"
 FORMAT: Final = 1

@@ -11,11 +11,11 @@ from typing import Any
 import nats.errors
 from nats.aio.client import Client
 
-from symphony_doctor.jetstream.errors import TEMPORARY
+from symphony_doctor.changes.jetstream.errors import TEMPORARY
+from symphony_doctor.common.polling import poll
 from symphony_doctor.lab.errors import LabError
 from symphony_doctor.lab.identity import MIRROR_API, MIRROR_DELIVERY
 from symphony_doctor.model import timing
-from symphony_doctor.polling import poll
 
 SYSTEM_BUCKETS = (
     "roles",

@@ -15,9 +15,9 @@ import nats
 import nats.errors
 from nats.aio.client import Client
 
+from symphony_doctor.common.polling import poll
 from symphony_doctor.lab.errors import LabError
 from symphony_doctor.lab.ports import HOST
-from symphony_doctor.polling import poll
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.http_client import get
 from symphony_doctor.sources.tls_context import client_context

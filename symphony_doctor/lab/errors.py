@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from symphony_doctor.errors import DoctorError
+from symphony_doctor.common.errors import DoctorError
 
 
 class LabError(DoctorError):

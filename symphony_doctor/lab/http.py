@@ -16,9 +16,9 @@ from asyncio import StreamReader, StreamWriter
 from collections.abc import Iterable
 from pathlib import Path
 
+from symphony_doctor.common.polling import poll
 from symphony_doctor.lab.processes import LabProcess
 from symphony_doctor.lab.state import STATE_FILE, LabNodeState, load_state
-from symphony_doctor.polling import poll
 
 PING = "/api/v1/ping"
 ONLY = "only:"

@@ -12,7 +12,7 @@ from pathlib import Path
 
 from msgspec import Struct
 
-from symphony_doctor.polling import poll
+from symphony_doctor.common.polling import poll
 from symphony_doctor.sources.child_environment import child_environment
 
 NAMESPACES = Path("/run/netns")

@@ -14,7 +14,7 @@ from asyncio import StreamReader, StreamWriter
 
 from msgspec import Struct
 
-from symphony_doctor.polling import poll
+from symphony_doctor.common.polling import poll
 
 _HANDSHAKE_WITHIN = 4.0
 _FIRST_LINE_WITHIN = 1.0

@@ -6,11 +6,11 @@ import sys
 from http import HTTPStatus
 from pathlib import Path
 
+from symphony_doctor.common.polling import poll
 from symphony_doctor.lab import control, http, layout, processes
 from symphony_doctor.lab.errors import LabError, PortClashError
 from symphony_doctor.lab.processes import LabProcess
 from symphony_doctor.lab.state import LabNodeState, LabState
-from symphony_doctor.polling import poll
 
 RUN = "run"
 _GREETING_WITHIN = 20.0

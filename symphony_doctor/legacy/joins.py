@@ -4,16 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from symphony_doctor.derivation.nats_config import without_tag
-from symphony_doctor.derivation.node_files import NATS
-from symphony_doctor.jetstream.client import JetStreamClient
-from symphony_doctor.jetstream.server_reports import StreamRecord
-from symphony_doctor.join.context import JoinContext
-from symphony_doctor.join.memory import create_again
-from symphony_doctor.join.record import Phase
-from symphony_doctor.join.state import restore_missing
-from symphony_doctor.join.stops import accepted_risks_of_join
-from symphony_doctor.operations import files
+from symphony_doctor.changes.derivation.nats_config import without_tag
+from symphony_doctor.changes.derivation.node_files import NATS
+from symphony_doctor.changes.jetstream.client import JetStreamClient
+from symphony_doctor.changes.jetstream.server_reports import StreamRecord
+from symphony_doctor.changes.join.context import JoinContext
+from symphony_doctor.changes.join.memory import create_again
+from symphony_doctor.changes.join.record import Phase
+from symphony_doctor.changes.join.state import restore_missing
+from symphony_doctor.changes.join.stops import accepted_risks_of_join
+from symphony_doctor.changes.nodes import files
 
 
 async def restore_primary(context: JoinContext) -> None:

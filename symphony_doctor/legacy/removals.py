@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Final
 
-from symphony_doctor.changes import journal as journals
-from symphony_doctor.changes.journal import StepJournal, last_entry_by_step
-from symphony_doctor.changes.runner.node_steps import RestartNode
-from symphony_doctor.changes.runner.record import STARTING, PlanRecord, RecordableStep
+from symphony_doctor.changes.session import journal as journals
+from symphony_doctor.changes.session.journal import StepJournal, last_entry_by_step
+from symphony_doctor.changes.session.runner.node_steps import RestartNode
+from symphony_doctor.changes.session.runner.record import STARTING, PlanRecord, RecordableStep
 from symphony_doctor.safety.gate import AcceptedRisks
 
 _ACTION: Final = "node.remove"

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from pathlib import Path
 
-from symphony_doctor.changes.unfinished_work import current_work, left_down
+from symphony_doctor.changes.session.unfinished_work import current_work, left_down
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.restore_points import UNFINISHED_COPY
 from symphony_doctor.model.words import join_names

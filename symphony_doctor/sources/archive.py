@@ -17,7 +17,7 @@ from io import BytesIO
 from pathlib import Path
 from typing import IO, Any, Final, TypeAlias, cast
 
-from symphony_doctor.bundles.manifest import (
+from symphony_doctor.sources.bundles.manifest import (
     MANIFEST,
     SNAPSHOT,
     BundleError,

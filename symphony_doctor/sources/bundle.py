@@ -12,13 +12,13 @@ from typing import Final, TypeVar
 from msgspec import Struct
 from msgspec.structs import replace
 
-from symphony_doctor.bundles.collection import COLLECTION, MAX_BYTES, Collection, read_collection
-from symphony_doctor.bundles.manifest import SNAPSHOT, BundleError, Manifest, check_time, read_json
-from symphony_doctor.errors import InputError
+from symphony_doctor.common.errors import InputError
 from symphony_doctor.model.cluster import BUNDLE_SEPARATOR
 from symphony_doctor.model.command import doctor_command
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.sources.archive import Visit, open_bundle, read_small_file
+from symphony_doctor.sources.bundles.collection import COLLECTION, MAX_BYTES, Collection, read_collection
+from symphony_doctor.sources.bundles.manifest import SNAPSHOT, BundleError, Manifest, check_time, read_json
 from symphony_doctor.sources.files.reading import read_failure
 from symphony_doctor.sources.observation import NodeFiles, Observation, PortProbe, ServerAnswers, Snapshot, UiAnswers
 

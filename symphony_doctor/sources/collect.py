@@ -8,7 +8,7 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from symphony_doctor.errors import UsageError
+from symphony_doctor.common.errors import UsageError
 from symphony_doctor.formats.endpoints import parse_endpoint
 from symphony_doctor.formats.nats.addresses import DEFAULT_CLIENT_PORT, route_address
 from symphony_doctor.formats.secrets import find as secret_values

@@ -16,7 +16,7 @@ from typing import Final, ParamSpec, TypeVar
 
 from msgspec import Struct
 
-from symphony_doctor.errors import NotForwardedError
+from symphony_doctor.common.errors import NotForwardedError
 from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.model.evidence import Missing
 from symphony_doctor.model.reason import Reason, sentence

@@ -5,9 +5,9 @@ from __future__ import annotations
 import asyncio
 from pathlib import Path
 
-from symphony_doctor.assemble import RunScope, assemble
-from symphony_doctor.engine.load import load
-from symphony_doctor.engine.providers import directory_provider
+from symphony_doctor.diagnosis.assemble import RunScope, assemble
+from symphony_doctor.diagnosis.engine.load import load
+from symphony_doctor.diagnosis.engine.providers import directory_provider
 from symphony_doctor.model.check import Check
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.sources.collect import collect

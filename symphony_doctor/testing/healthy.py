@@ -6,7 +6,7 @@ from functools import cache
 
 from msgspec.structs import replace
 
-from symphony_doctor.assemble import build_cluster
+from symphony_doctor.diagnosis.assemble import build_cluster
 from symphony_doctor.model.accounts import Account, AccountFile
 from symphony_doctor.model.backups import Backups, BackupSummary
 from symphony_doctor.model.cluster import Cluster, ConfiguredRoute, HeldStream, Node

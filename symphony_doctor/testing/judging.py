@@ -7,16 +7,16 @@ from functools import cache
 
 from msgspec.structs import replace
 
-from symphony_doctor.assemble import build_cluster
-from symphony_doctor.engine.load import load
-from symphony_doctor.engine.providers import installed_providers
-from symphony_doctor.engine.run import CheckOutcome, run
+from symphony_doctor.diagnosis.assemble import build_cluster
+from symphony_doctor.diagnosis.engine.load import load
+from symphony_doctor.diagnosis.engine.providers import installed_providers
+from symphony_doctor.diagnosis.engine.run import CheckOutcome, run
 from symphony_doctor.legacy.commands import with_procedure
 from symphony_doctor.model.check import Check
 from symphony_doctor.model.cluster import CLUSTER_KINDS, Cluster, Kind, Node
 from symphony_doctor.model.evidence import Evidence, EvidenceState, Missing
 from symphony_doctor.model.report import CheckStatus
-from symphony_doctor.steps.render import RemedyRenderer
+from symphony_doctor.remedies.render import RemedyRenderer
 
 TAKEN = Missing(EvidenceState.TIMED_OUT, "taken away by a test")
 

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping
 
 from msgspec.structs import replace
 
-from symphony_doctor.assemble import match_servers_to_nodes
+from symphony_doctor.diagnosis.assemble import match_servers_to_nodes
 from symphony_doctor.formats.proxies import by_content
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Missing, Seen

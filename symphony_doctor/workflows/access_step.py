@@ -8,8 +8,9 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from symphony_doctor.changes.session import ChangeSession, Declined
-from symphony_doctor.changes.system_access import (
+from symphony_doctor.changes.join.text import wrapped
+from symphony_doctor.changes.session.session import ChangeSession, Declined
+from symphony_doctor.changes.session.system_access import (
     PUSH_ONLY,
     KeyPlan,
     adding_key,
@@ -18,14 +19,13 @@ from symphony_doctor.changes.system_access import (
     unread_key_candidates,
 )
 from symphony_doctor.formats.printable import one_line
-from symphony_doctor.join.text import wrapped
 from symphony_doctor.model.action import Refusal, RepairRefused
 from symphony_doctor.model.command import shell_line
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.keys import push_cost, trusted_signers
 from symphony_doctor.model.offers import ssh_options
 from symphony_doctor.model.words import plural
-from symphony_doctor.reports._summary import access_problems
+from symphony_doctor.output.reports._summary import access_problems
 from symphony_doctor.safety.gate import Gate
 from symphony_doctor.safety.system_account_restart import is_cut_off
 from symphony_doctor.workflows.next_command import has_other_hosts

@@ -12,8 +12,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from symphony_doctor.changes.session import ChangeSession
-from symphony_doctor.changes.unfinished_work import PlannedWork, WorkFile, identity_of
+from symphony_doctor.changes.session.session import ChangeSession
+from symphony_doctor.changes.session.unfinished_work import PlannedWork, WorkFile, identity_of
 from symphony_doctor.model.plan import Permit
 from symphony_doctor.safety.recovery import server_id, still_runs
 from symphony_doctor.workflows.fix.planner import WholePlan

@@ -16,11 +16,30 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from symphony_doctor import __version__
-from symphony_doctor.bundles.answers import Answers
-from symphony_doctor.bundles.collection import COLLECTION, Collection, trusted_program
-from symphony_doctor.bundles.files import BundleFile, BundleText
-from symphony_doctor.bundles.key import bundle_key, key_name
-from symphony_doctor.bundles.manifest import (
+from symphony_doctor.changes.session.journal import default_directory
+from symphony_doctor.common.errors import InputError
+from symphony_doctor.diagnosis.engine.diagnose import coverage, diagnose
+from symphony_doctor.diagnosis.engine.summarise import summarise
+from symphony_doctor.formats.secrets import find as secret_values
+from symphony_doctor.formats.secrets.redaction import Secrets
+from symphony_doctor.model.cluster import Cluster
+from symphony_doctor.model.command import shell_line
+from symphony_doctor.model.evidence import Missing, Reason, Seen
+from symphony_doctor.model.judging import Judging
+from symphony_doctor.model.log import Log
+from symphony_doctor.model.offers import for_another_machine, launcher, node_options
+from symphony_doctor.model.report import Report
+from symphony_doctor.output.reports import FORMATS
+from symphony_doctor.output.reports._summary import missing_evidence_lines
+from symphony_doctor.output.reports._words import listing
+from symphony_doctor.output.terminal.invocation import remember
+from symphony_doctor.output.terminal.output import os_error_message, replace_file
+from symphony_doctor.sources.bundle import BundleOrigin
+from symphony_doctor.sources.bundles.answers import Answers
+from symphony_doctor.sources.bundles.collection import COLLECTION, Collection, trusted_program
+from symphony_doctor.sources.bundles.files import BundleFile, BundleText
+from symphony_doctor.sources.bundles.key import bundle_key, key_name
+from symphony_doctor.sources.bundles.manifest import (
     KIND,
     REPORT,
     REPORT_HTML,
@@ -32,28 +51,9 @@ from symphony_doctor.bundles.manifest import (
     is_safe_name,
     to_json,
 )
-from symphony_doctor.bundles.mask_report import mask_report
-from symphony_doctor.bundles.readable_files import node_folders, readable_files, server_folders
-from symphony_doctor.bundles.write import clean, complete, fit, pack
-from symphony_doctor.changes.journal import default_directory
-from symphony_doctor.console.invocation import remember
-from symphony_doctor.console.output import os_error_message, replace_file
-from symphony_doctor.engine.diagnose import coverage, diagnose
-from symphony_doctor.engine.summarise import summarise
-from symphony_doctor.errors import InputError
-from symphony_doctor.formats.secrets import find as secret_values
-from symphony_doctor.model.cluster import Cluster
-from symphony_doctor.model.command import shell_line
-from symphony_doctor.model.evidence import Missing, Reason, Seen
-from symphony_doctor.model.judging import Judging
-from symphony_doctor.model.log import Log
-from symphony_doctor.model.offers import for_another_machine, launcher, node_options
-from symphony_doctor.model.report import Report
-from symphony_doctor.reports import FORMATS
-from symphony_doctor.reports._summary import missing_evidence_lines
-from symphony_doctor.reports._words import listing
-from symphony_doctor.secrets.redaction import Secrets
-from symphony_doctor.sources.bundle import BundleOrigin
+from symphony_doctor.sources.bundles.mask_report import mask_report
+from symphony_doctor.sources.bundles.readable_files import node_folders, readable_files, server_folders
+from symphony_doctor.sources.bundles.write import clean, complete, fit, pack
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.files.file_system import LOCAL, FileSystem, LogFiles, UnreachedError
 from symphony_doctor.sources.files.reading import read_text, text_of
@@ -72,7 +72,7 @@ from symphony_doctor.workflows.gather import cluster_of, gather
 from symphony_doctor.workflows.next_command import credentials_command
 
 if TYPE_CHECKING:
-    from symphony_doctor.bundles.pseudonyms import Pseudonyms
+    from symphony_doctor.sources.bundles.pseudonyms import Pseudonyms
 
 
 class _Collected(Struct, frozen=True, kw_only=True):
@@ -350,7 +350,7 @@ async def make_bundle(request: Request, output: Path | None, options: BundleOpti
     shown_snapshot = snapshot
     shown_cluster = cluster
     if options.anonymize:
-        from symphony_doctor.bundles.pseudonyms import Pseudonyms
+        from symphony_doctor.sources.bundles.pseudonyms import Pseudonyms
 
         pseudonyms = Pseudonyms(collected.key, snapshot, host, *remote_names(request))
         shown_name = pseudonyms.name

@@ -15,9 +15,8 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from symphony_doctor.bundles.collection import Collection, may_have_pseudonym
-from symphony_doctor.changes.node_services import likely_service, services_in
-from symphony_doctor.engine.diagnose import diagnose
+from symphony_doctor.changes.session.node_services import likely_service, services_in
+from symphony_doctor.diagnosis.engine.diagnose import diagnose
 from symphony_doctor.model.cluster import BUNDLE_SEPARATOR, Cluster, Node
 from symphony_doctor.model.command import Command
 from symphony_doctor.model.evidence import Seen
@@ -26,13 +25,14 @@ from symphony_doctor.model.identity import Token
 from symphony_doctor.model.judging import Judging
 from symphony_doctor.model.offers import PROGRAM
 from symphony_doctor.model.report import Report, ReportedFinding
+from symphony_doctor.remedies.surroundings import Surroundings
 from symphony_doctor.sources.bundle import BundleOrigin, read_bundle
+from symphony_doctor.sources.bundles.collection import Collection, may_have_pseudonym
 from symphony_doctor.sources.nats.credentials import Credentials
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.remote.container_host import ContainerUrlError, is_container, parse_container
 from symphony_doctor.sources.remote.host import SshHost, SshUrlError, is_remote, parse
 from symphony_doctor.sources.request import Request
-from symphony_doctor.steps.surroundings import Surroundings
 from symphony_doctor.workflows.check_selection import load_checks
 from symphony_doctor.workflows.fix.directions import with_direction_commands
 from symphony_doctor.workflows.fix.offers import with_fix_commands

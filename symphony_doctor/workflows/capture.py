@@ -11,13 +11,13 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from symphony_doctor.console.output import os_error_message
-from symphony_doctor.errors import DoctorError, InputError
+from symphony_doctor.common.errors import DoctorError, InputError
 from symphony_doctor.formats.patterns import lazy_pattern
+from symphony_doctor.formats.secrets.redaction import Secrets
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.report import Report
 from symphony_doctor.model.sizes import format_size
-from symphony_doctor.secrets.redaction import Secrets
+from symphony_doctor.output.terminal.output import os_error_message
 from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.bundle import BundleOptions, make_bundle
 from symphony_doctor.workflows.diagnose import write

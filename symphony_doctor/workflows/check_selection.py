@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterable
 from pathlib import Path
 
-from symphony_doctor.engine.load import LoadedChecks, load
-from symphony_doctor.engine.providers import Provider, directory_provider, installed_providers
-from symphony_doctor.engine.select import check_judging, select
-from symphony_doctor.errors import UnknownCode
+from symphony_doctor.common.errors import UnknownCode
+from symphony_doctor.diagnosis.engine.load import LoadedChecks, load
+from symphony_doctor.diagnosis.engine.providers import Provider, directory_provider, installed_providers
+from symphony_doctor.diagnosis.engine.select import check_judging, select
 from symphony_doctor.model.check import Check
 from symphony_doctor.model.command import doctor_command
 from symphony_doctor.model.judging import DEFAULT_JUDGING, Judging

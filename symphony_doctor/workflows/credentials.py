@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import time
 
-from symphony_doctor.changes import system_key
-from symphony_doctor.changes.access import endpoints_of, temporary_user
-from symphony_doctor.changes.session import ChangeSession
-from symphony_doctor.changes.system_access import PUSH_ONLY, adding_key, plan_key
-from symphony_doctor.errors import NotDoneError
-from symphony_doctor.join.text import wrapped
+from symphony_doctor.changes.join.text import wrapped
+from symphony_doctor.changes.session import system_key
+from symphony_doctor.changes.session.access import endpoints_of, temporary_user
+from symphony_doctor.changes.session.session import ChangeSession
+from symphony_doctor.changes.session.system_access import PUSH_ONLY, adding_key, plan_key
+from symphony_doctor.common.errors import NotDoneError
 from symphony_doctor.model.action import Access, Refusal, RepairRefused
 from symphony_doctor.model.command import doctor_command
 from symphony_doctor.model.keys import system_account

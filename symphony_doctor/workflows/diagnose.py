@@ -13,40 +13,40 @@ from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
 
-from symphony_doctor.changes.attempts import read_ineffective
-from symphony_doctor.changes.journal import default_directory
-from symphony_doctor.changes.node_services import services_in
-from symphony_doctor.changes.repair_options import RepairOptions
-from symphony_doctor.changes.unfinished_work import abandoned_work
-from symphony_doctor.console.invocation import remember
-from symphony_doctor.console.output import is_ascii, is_colored, is_interactive, write_clean
-from symphony_doctor.console.progress import checking_notice
-from symphony_doctor.console.wait_messages import print_futile_wait, print_interrupted, print_waiting
-from symphony_doctor.engine.diagnose import diagnose, report_of
-from symphony_doctor.engine.ineffective import Ineffective
-from symphony_doctor.engine.summarise import summarise
-from symphony_doctor.engine.waiting import seconds_until_futile, without_repeated_waits
+from symphony_doctor.changes.session.attempts import read_ineffective
+from symphony_doctor.changes.session.journal import default_directory
+from symphony_doctor.changes.session.node_services import services_in
+from symphony_doctor.changes.session.repair_options import RepairOptions
+from symphony_doctor.changes.session.unfinished_work import abandoned_work
+from symphony_doctor.common.polling import now
+from symphony_doctor.diagnosis.engine.diagnose import diagnose, report_of
+from symphony_doctor.diagnosis.engine.ineffective import Ineffective
+from symphony_doctor.diagnosis.engine.summarise import summarise
+from symphony_doctor.diagnosis.engine.waiting import seconds_until_futile, without_repeated_waits
 from symphony_doctor.formats.secrets.document_texts import Form
+from symphony_doctor.formats.secrets.redaction import Secrets
 from symphony_doctor.model.access import Means
 from symphony_doctor.model.check import Check
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.report import Report
-from symphony_doctor.polling import now
-from symphony_doctor.reports import FORMATS, FORMS
-from symphony_doctor.reports._words import to_ascii
-from symphony_doctor.reports.waiting import is_unchanged
-from symphony_doctor.secrets.redaction import Secrets
+from symphony_doctor.output.reports import FORMATS, FORMS
+from symphony_doctor.output.reports._words import to_ascii
+from symphony_doctor.output.reports.waiting import is_unchanged
+from symphony_doctor.output.terminal.invocation import remember
+from symphony_doctor.output.terminal.output import is_ascii, is_colored, is_interactive, write_clean
+from symphony_doctor.output.terminal.progress import checking_notice
+from symphony_doctor.output.terminal.prose import wrapped_for
+from symphony_doctor.remedies.surroundings import NatsCliAccess, Surroundings
 from symphony_doctor.sources.connecting import is_cut_off, is_firewalled
 from symphony_doctor.sources.deadline import pause_after
 from symphony_doctor.sources.nats.credentials import by_account
 from symphony_doctor.sources.node_hosts import NodeHosts
 from symphony_doctor.sources.request import Request
-from symphony_doctor.steps.surroundings import NatsCliAccess, Surroundings
-from symphony_doctor.terminal.prose import wrapped_for
 from symphony_doctor.workflows.gather import pause_or_stop
 from symphony_doctor.workflows.next_command import credentials_command, with_next_command
 from symphony_doctor.workflows.second_sample import Sampler
 from symphony_doctor.workflows.unasked_peers import without_failed_peers
+from symphony_doctor.workflows.wait_messages import print_futile_wait, print_interrupted, print_waiting
 
 if TYPE_CHECKING:
     from symphony_doctor.sources.bundle import BundleOrigin
@@ -402,7 +402,7 @@ def for_this_reader(report: Report) -> Report:
     """Return a report for standard output. At a terminal, its offers leave the permissions to the plan."""
     if not is_interactive():
         return report
-    from symphony_doctor.reports.interactive import for_terminal
+    from symphony_doctor.output.reports.interactive import for_terminal
 
     return for_terminal(report)
 
@@ -420,7 +420,7 @@ def write(
     # mask before rendering, which can break a secret across lines
     report, masked = secrets.clean_value(summarise(report, format_))
     if format_ == "json":
-        from symphony_doctor.reports.json_v1 import to_json_parts
+        from symphony_doctor.output.reports.json_v1 import to_json_parts
 
         write_clean(to_json_parts(report), secrets, output, form=FORMS[format_], masked=masked)
         return

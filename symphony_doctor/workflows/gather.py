@@ -13,14 +13,14 @@ from typing import NamedTuple, TypeVar
 
 from msgspec.structs import replace
 
-from symphony_doctor.assemble import RunScope, assemble
-from symphony_doctor.console.progress import with_progress_display
-from symphony_doctor.errors import NoEvidenceError
+from symphony_doctor.common.errors import NoEvidenceError
+from symphony_doctor.diagnosis.assemble import RunScope, assemble
+from symphony_doctor.formats.secrets.redaction import Secrets
 from symphony_doctor.model import timing
 from symphony_doctor.model.access import Means, UsedAccess
 from symphony_doctor.model.cluster import Cluster, with_earlier
 from symphony_doctor.model.evidence import NOT_ASKED, Seen
-from symphony_doctor.secrets.redaction import Secrets
+from symphony_doctor.output.terminal.progress import with_progress_display
 from symphony_doctor.sources.collect import collect
 from symphony_doctor.sources.connecting import current_tunnels
 from symphony_doctor.sources.contradictions import contradictions, drop_contradictions

@@ -9,9 +9,9 @@ from pathlib import Path
 from string import Template
 
 from symphony_doctor.api import VERSION
-from symphony_doctor.errors import InputError, UsageError
+from symphony_doctor.common.errors import InputError, UsageError
 from symphony_doctor.model.check import Check, fault_in_identity
-from symphony_doctor.reports.areas import OTHER, area_of
+from symphony_doctor.output.reports.areas import OTHER, area_of
 
 _CLONE_FILES = ("checks/__init__.py", "symphony_doctor/api.py", "tools/make_docs.py", "tests/integration")
 """Files that a clone of the project has, and an installed package has not."""

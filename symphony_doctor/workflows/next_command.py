@@ -18,11 +18,11 @@ from symphony_doctor.model.listeners import LOOPBACK_HOSTS
 from symphony_doctor.model.offers import PROGRAM, ssh_options
 from symphony_doctor.model.reason import SLOW_READS
 from symphony_doctor.model.report import Report, ReportedFinding
+from symphony_doctor.remedies.containers import needs_second_pod, pod_of
 from symphony_doctor.safety.file_damage import is_unusable
 from symphony_doctor.sources.connecting import is_cut_off
 from symphony_doctor.sources.remote.host import SshHost
 from symphony_doctor.sources.request import Request
-from symphony_doctor.steps.containers import needs_second_pod, pod_of
 
 _RUN = (PROGRAM, "run")
 _LONGER_TIMEOUT_SECONDS = 60

@@ -13,15 +13,16 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from symphony_doctor.changes.access import RepairAccess
-from symphony_doctor.changes.repair_access import repair_access_of
-from symphony_doctor.changes.repair_options import RepairOptions
-from symphony_doctor.console.hangup import discard_terminal_output
-from symphony_doctor.console.interrupts import SIGNAL_STATUS
-from symphony_doctor.console.progress import with_progress_display
-from symphony_doctor.console.wait_messages import print_interrupted, print_waiting
-from symphony_doctor.errors import defer_warning
+from symphony_doctor.changes.session.access import RepairAccess
+from symphony_doctor.changes.session.repair_access import repair_access_of
+from symphony_doctor.changes.session.repair_options import RepairOptions
+from symphony_doctor.common.errors import defer_warning
+from symphony_doctor.diagnosis.probe import bucket as buckets
+from symphony_doctor.diagnosis.probe.login import Logins, further_servers, public_addresses
+from symphony_doctor.diagnosis.probe.oidc import discover_providers
+from symphony_doctor.diagnosis.probe.steps import Prober, with_rejected_user
 from symphony_doctor.formats.nats.seeds import make_user, new_inbox
+from symphony_doctor.formats.secrets.redaction import Secrets
 from symphony_doctor.model.access import Means
 from symphony_doctor.model.action import RepairRefused
 from symphony_doctor.model.check import Check
@@ -31,17 +32,16 @@ from symphony_doctor.model.keys import system_account
 from symphony_doctor.model.policy import replicas_wanted
 from symphony_doctor.model.probe import OidcProvider, ProbeBucket, ProbeClient, ProbeResults, ProbeStep
 from symphony_doctor.model.report import Report
-from symphony_doctor.probe import bucket as buckets
-from symphony_doctor.probe.login import Logins, further_servers, public_addresses
-from symphony_doctor.probe.oidc import discover_providers
-from symphony_doctor.probe.steps import Prober, with_rejected_user
-from symphony_doctor.secrets.redaction import Secrets
+from symphony_doctor.output.terminal.hangup import discard_terminal_output
+from symphony_doctor.output.terminal.interrupts import SIGNAL_STATUS
+from symphony_doctor.output.terminal.progress import with_progress_display
 from symphony_doctor.sources.connecting import as_client, current_tunnels
 from symphony_doctor.sources.nats.credentials import Credentials
 from symphony_doctor.sources.nats.own_users import LIFETIME, USER_INFO
 from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.diagnose import judge
 from symphony_doctor.workflows.gather import observe, pause_or_stop, until_stopped
+from symphony_doctor.workflows.wait_messages import print_interrupted, print_waiting
 
 _CLIENT_CHECKS: Final = frozenset({"PR001", "PR002", "PR003", "PR004"})
 _BUCKET_CHECK = "PR003"

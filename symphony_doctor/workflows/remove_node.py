@@ -10,29 +10,29 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from symphony_doctor.changes.access import RepairAccess, missing_credentials
-from symphony_doctor.changes.dialogue import APPLY
-from symphony_doctor.changes.restarter import RECOVERY_SECONDS
-from symphony_doctor.changes.runner.checklist import Checklist
-from symphony_doctor.changes.runner.node_steps import (
+from symphony_doctor.changes.jetstream.errors import FAILURES
+from symphony_doctor.changes.session.access import RepairAccess, missing_credentials
+from symphony_doctor.changes.session.dialogue import APPLY
+from symphony_doctor.changes.session.restarter import RECOVERY_SECONDS
+from symphony_doctor.changes.session.runner.checklist import Checklist
+from symphony_doctor.changes.session.runner.node_steps import (
     STOPPING,
     RestartNode,
     await_new_accounts,
     missing_accounts,
 )
-from symphony_doctor.changes.runner.record import STARTING
-from symphony_doctor.changes.runner.runner import PlanFailed, Runner
-from symphony_doctor.changes.runner.step import ChangeStep
-from symphony_doctor.changes.session import ChangeSession, ClusterChanged, ConfirmedChange, Declined
-from symphony_doctor.changes.system_access import lacks_system_account
-from symphony_doctor.errors import NoEvidenceError, UsageError
-from symphony_doctor.jetstream.errors import FAILURES
+from symphony_doctor.changes.session.runner.record import STARTING
+from symphony_doctor.changes.session.runner.runner import PlanFailed, Runner
+from symphony_doctor.changes.session.runner.step import ChangeStep
+from symphony_doctor.changes.session.session import ChangeSession, ClusterChanged, ConfirmedChange, Declined
+from symphony_doctor.changes.session.system_access import lacks_system_account
+from symphony_doctor.common.errors import NoEvidenceError, UsageError
 from symphony_doctor.model.action import RepairRefused
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.command import confirmation, doctor_command
 from symphony_doctor.model.stateful_sets import stateful_set_of
 from symphony_doctor.model.words import first_few, join_names, plural
-from symphony_doctor.reports.removal import RemovalResult, RemovalStatus, balancer_advice, plan_text
+from symphony_doctor.output.reports.removal import RemovalResult, RemovalStatus, balancer_advice, plan_text
 from symphony_doctor.safety.gate import AcceptedRisks, Gate, RefusalKind
 from symphony_doctor.safety.removal import (
     RemovalPlan,

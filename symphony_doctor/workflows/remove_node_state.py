@@ -11,16 +11,16 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
-from symphony_doctor.changes import journal as journals
-from symphony_doctor.changes.runner.record import PlanJob, open_record
-from symphony_doctor.changes.session import ChangeSession
+from symphony_doctor.changes.nodes.shell import NodeShell
+from symphony_doctor.changes.session import journal as journals
+from symphony_doctor.changes.session.runner.record import PlanJob, open_record
+from symphony_doctor.changes.session.session import ChangeSession
+from symphony_doctor.common.polling import poll
 from symphony_doctor.legacy.removals import continue_earlier_removal
 from symphony_doctor.model.action import Refusal, RepairRefused
 from symphony_doctor.model.keys import system_account
 from symphony_doctor.model.kubernetes import StatefulSet
 from symphony_doctor.model.stateful_sets import pod_name_of, stateful_set_of
-from symphony_doctor.operations.shell import NodeShell
-from symphony_doctor.polling import poll
 from symphony_doctor.safety.ledger import LedgerRecord
 from symphony_doctor.safety.only_copies import OnlyCopy
 from symphony_doctor.safety.removal import RemovalPlan, Unready, find_node, plan_removal

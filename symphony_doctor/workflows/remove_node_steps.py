@@ -10,15 +10,19 @@ from collections.abc import Sequence
 from itertools import count
 from typing import Final
 
-from symphony_doctor.changes import journal as journals
-from symphony_doctor.changes.restarter import Restarter, in_order
-from symphony_doctor.changes.runner.checklist import Checklist
-from symphony_doctor.changes.runner.node_steps import RestartNode
-from symphony_doctor.changes.runner.runner import PlanFailed, Runner
-from symphony_doctor.changes.runner.step import ChangeStep, ChecklistLine, RollbackLine, Setback
-from symphony_doctor.changes.session import ConfirmedChange
-from symphony_doctor.jetstream.client import JetStreamClient
-from symphony_doctor.jetstream.errors import FAILURES
+from symphony_doctor.changes.jetstream.client import JetStreamClient
+from symphony_doctor.changes.jetstream.errors import FAILURES
+from symphony_doctor.changes.nodes.shell import NodeFailed
+from symphony_doctor.changes.repairs.actions import config, meta
+from symphony_doctor.changes.repairs.step_io import StepIO
+from symphony_doctor.changes.session import journal as journals
+from symphony_doctor.changes.session.restarter import Restarter, in_order
+from symphony_doctor.changes.session.runner.checklist import Checklist
+from symphony_doctor.changes.session.runner.node_steps import RestartNode
+from symphony_doctor.changes.session.runner.runner import PlanFailed, Runner
+from symphony_doctor.changes.session.runner.step import ChangeStep, ChecklistLine, RollbackLine, Setback
+from symphony_doctor.changes.session.session import ConfirmedChange
+from symphony_doctor.common.polling import poll
 from symphony_doctor.model.action import Action, ActionStep, Refusal, RepairFailed, RepairRefused
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Operation, confirmation, doctor_command, doctor_line
@@ -28,11 +32,7 @@ from symphony_doctor.model.kubernetes import StatefulSet
 from symphony_doctor.model.offers import node_options
 from symphony_doctor.model.plan import StepVerdict
 from symphony_doctor.model.words import first_few, join_names, plural
-from symphony_doctor.operations.shell import NodeFailed
-from symphony_doctor.polling import poll
-from symphony_doctor.repairs.actions import config, meta
-from symphony_doctor.repairs.step_io import StepIO
-from symphony_doctor.reports.removal import completion_lines, preparation_lines, restore_advice
+from symphony_doctor.output.reports.removal import completion_lines, preparation_lines, restore_advice
 from symphony_doctor.safety.gate import AcceptedRisks, Gate, RefusalKind
 from symphony_doctor.safety.only_copies import OnlyCopy, lost_with
 from symphony_doctor.safety.removal import RemovalPlan, deleted_consumers, find_node

@@ -9,18 +9,18 @@ from typing import Final, TypeVar
 from msgspec import Struct
 from msgspec.structs import replace
 
-from symphony_doctor.changes.temporary_keys import AccountClients, TemporaryKeys
-from symphony_doctor.jetstream import evacuation, ledger, scaling
-from symphony_doctor.jetstream.concurrency import AT_ONCE
-from symphony_doctor.jetstream.errors import FAILURES
-from symphony_doctor.jetstream.ledger import Ledger, Servers
+from symphony_doctor.changes.jetstream import evacuation, ledger, scaling
+from symphony_doctor.changes.jetstream.concurrency import AT_ONCE
+from symphony_doctor.changes.jetstream.errors import FAILURES
+from symphony_doctor.changes.jetstream.ledger import Ledger, Servers
+from symphony_doctor.changes.repairs.scaling_guard import ScalingGuard
+from symphony_doctor.changes.session.temporary_keys import AccountClients, TemporaryKeys
 from symphony_doctor.model import timing
 from symphony_doctor.model.action import Access, RepairFailed
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.raft import peer_id
 from symphony_doctor.model.scaling_mark import without_scaling_note
-from symphony_doctor.repairs.scaling_guard import ScalingGuard
 from symphony_doctor.safety.ledger import LedgerRecord, StreamCopy
 from symphony_doctor.safety.removal import MIN_FAULT_TOLERANT, RemovalPlan, StreamPlan, Treatment
 

@@ -10,19 +10,31 @@ from typing import Final
 from msgspec import Struct, field
 from msgspec.structs import replace
 
-from symphony_doctor.changes import journal as journals
-from symphony_doctor.changes.leaders import meta_leader
-from symphony_doctor.changes.restarter import DataDeleted, in_order, operation_for
-from symphony_doctor.changes.runner.checklist import Checklist
-from symphony_doctor.changes.runner.node_steps import RestartNode, await_new_accounts, key_steps, missing_accounts
-from symphony_doctor.changes.runner.record import PlanJob, PlanRecord, open_record
-from symphony_doctor.changes.runner.runner import PlanFailed, Runner
-from symphony_doctor.changes.session import ChangeSession, ClusterChanged, ConfirmedChange, Declined, GateRefused
-from symphony_doctor.changes.system_access import KeyPlan, lacks_system_account, plan_key
-from symphony_doctor.changes.unfinished_work import identity_of
-from symphony_doctor.errors import UsageError
+from symphony_doctor.changes.join.text import wrapped
+from symphony_doctor.changes.nodes.shell import NodeShell
+from symphony_doctor.changes.session import journal as journals
+from symphony_doctor.changes.session.leaders import meta_leader
+from symphony_doctor.changes.session.restarter import DataDeleted, in_order, operation_for
+from symphony_doctor.changes.session.runner.checklist import Checklist
+from symphony_doctor.changes.session.runner.node_steps import (
+    RestartNode,
+    await_new_accounts,
+    key_steps,
+    missing_accounts,
+)
+from symphony_doctor.changes.session.runner.record import PlanJob, PlanRecord, open_record
+from symphony_doctor.changes.session.runner.runner import PlanFailed, Runner
+from symphony_doctor.changes.session.session import (
+    ChangeSession,
+    ClusterChanged,
+    ConfirmedChange,
+    Declined,
+    GateRefused,
+)
+from symphony_doctor.changes.session.system_access import KeyPlan, lacks_system_account, plan_key
+from symphony_doctor.changes.session.unfinished_work import identity_of
+from symphony_doctor.common.errors import UsageError
 from symphony_doctor.formats.printable import one_line
-from symphony_doctor.join.text import wrapped
 from symphony_doctor.legacy.unmarked_copies import unmarked_copy_warning
 from symphony_doctor.model import timing
 from symphony_doctor.model.action import Refusal
@@ -33,8 +45,7 @@ from symphony_doctor.model.keys import trusted_signers
 from symphony_doctor.model.lookup import node_of
 from symphony_doctor.model.version_defaults import upgrade_risks
 from symphony_doctor.model.words import first_few, plural
-from symphony_doctor.operations.shell import NodeShell
-from symphony_doctor.reports._words import listing
+from symphony_doctor.output.reports._words import listing
 from symphony_doctor.safety.gate import AcceptedRisks, Gate, GateRefusal, RefusalKind
 from symphony_doctor.safety.removal import MIN_FAULT_TOLERANT
 from symphony_doctor.safety.system_account_restart import is_cut_off, lacking_files, reports_no_streams

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
-from symphony_doctor.errors import UsageError
+from symphony_doctor.changes.nodes.shell import NodeShell
+from symphony_doctor.common.errors import UsageError
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.offers import node_options
-from symphony_doctor.operations.shell import NodeShell
 
 
 def how_to_reach() -> str:

@@ -10,23 +10,23 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from symphony_doctor.console.progress import checking_notice, with_progress_display
-from symphony_doctor.engine.confirmation import (
+from symphony_doctor.common.polling import now
+from symphony_doctor.diagnosis.engine.confirmation import (
     findings_to_confirm,
     refutes,
     run_and_confirm,
     unconfirmed_checks,
     with_notes_on_gone_findings,
 )
-from symphony_doctor.engine.mute import has_mute
-from symphony_doctor.engine.run import CheckOutcome
+from symphony_doctor.diagnosis.engine.mute import has_mute
+from symphony_doctor.diagnosis.engine.run import CheckOutcome
+from symphony_doctor.formats.secrets.redaction import Secrets
 from symphony_doctor.model import timing
 from symphony_doctor.model.check import Check
 from symphony_doctor.model.cluster import Cluster, Kind, with_earlier
 from symphony_doctor.model.keys import newest_token, system_account
 from symphony_doctor.model.report import ReportedFinding
-from symphony_doctor.polling import now
-from symphony_doctor.secrets.redaction import Secrets
+from symphony_doctor.output.terminal.progress import checking_notice, with_progress_display
 from symphony_doctor.sources.node_hosts import NodeHosts
 from symphony_doctor.sources.observation import (
     BackupDirectory,

@@ -8,13 +8,13 @@ from collections.abc import Sequence
 from msgspec import Struct, field
 from msgspec.structs import replace
 
-from symphony_doctor.changes.dialogue import Dialogue
-from symphony_doctor.changes.repair_options import RepairOptions
-from symphony_doctor.changes.session import ChangeSession, Diagnosis
-from symphony_doctor.memory import free_earlier_samples, share_heap_between_threads
+from symphony_doctor.changes.session.dialogue import Dialogue
+from symphony_doctor.changes.session.repair_options import RepairOptions
+from symphony_doctor.changes.session.session import ChangeSession, Diagnosis
+from symphony_doctor.common.memory import free_earlier_samples, share_heap_between_threads
+from symphony_doctor.formats.secrets.redaction import Secrets
 from symphony_doctor.model.check import Check
 from symphony_doctor.model.cluster import Cluster
-from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.kubernetes.discovery import with_containers
 from symphony_doctor.sources.node.decoders import Decoders
 from symphony_doctor.sources.remote.container_host import ContainerHost

@@ -10,14 +10,14 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from symphony_doctor.changes import journal as journals
-from symphony_doctor.errors import UsageError
+from symphony_doctor.changes.session import journal as journals
+from symphony_doctor.common.errors import UsageError
+from symphony_doctor.diagnosis.timeline.episodes import timeline_of
+from symphony_doctor.formats.secrets.redaction import Secrets
 from symphony_doctor.formats.times import DAY, TimeForm, read_time
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.timeline import EventKind, Timeline, TimelineEvent
-from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.request import Request
-from symphony_doctor.timeline.episodes import timeline_of
 from symphony_doctor.workflows.gather import observe
 
 _PHASES_WITHOUT_CHANGE = frozenset(

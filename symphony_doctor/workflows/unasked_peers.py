@@ -14,9 +14,9 @@ from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Missing, Reason
 from symphony_doctor.model.reason import SLOW_READS
 from symphony_doctor.model.report import Report
+from symphony_doctor.output.terminal.prose import print_notice
 from symphony_doctor.sources.remote.host import SCHEME, SshHost
 from symphony_doctor.sources.request import Request
-from symphony_doctor.terminal.prose import print_notice
 
 _FAILURES: Final = SLOW_READS | {Reason.NO_CONNECTION, Reason.REMOTE_PERMISSION_DENIED, Reason.LOG_TIMED_OUT}
 

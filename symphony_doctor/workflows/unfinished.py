@@ -8,11 +8,12 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from symphony_doctor.changes import journal as journals
-from symphony_doctor.changes.journal import Journal, last_entry_by_step
-from symphony_doctor.changes.unfinished_work import PlannedWork, current_work, left_down
-from symphony_doctor.errors import InputError
-from symphony_doctor.join.record import Phase, RecordFile
+from symphony_doctor.changes.join.record import Phase, RecordFile
+from symphony_doctor.changes.repairs.actions.procedure import is_irreversible, is_repeatable
+from symphony_doctor.changes.session import journal as journals
+from symphony_doctor.changes.session.journal import Journal, last_entry_by_step
+from symphony_doctor.changes.session.unfinished_work import PlannedWork, current_work, left_down
+from symphony_doctor.common.errors import InputError
 from symphony_doctor.legacy.unmarked_copies import unmarked_copy_warning
 from symphony_doctor.model.action import PROCEDURE
 from symphony_doctor.model.cluster import Cluster
@@ -20,9 +21,8 @@ from symphony_doctor.model.command import shell_line
 from symphony_doctor.model.lookup import items_of
 from symphony_doctor.model.report import CheckStatus, Report, UnfinishedCommand
 from symphony_doctor.model.words import join_names
-from symphony_doctor.repairs.actions.procedure import is_irreversible, is_repeatable
+from symphony_doctor.remedies.containers import needs_second_pod, pod_of
 from symphony_doctor.safety.recovery import still_runs
-from symphony_doctor.steps.containers import needs_second_pod, pod_of
 
 
 def with_unfinished(report: Report, cluster: Cluster, journal: Path) -> Report:

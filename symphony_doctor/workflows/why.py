@@ -10,9 +10,20 @@ from functools import partial
 import click
 from msgspec.structs import asdict, replace
 
-from symphony_doctor.engine.mute import has_mute
-from symphony_doctor.errors import UsageError
+from symphony_doctor.common.errors import UsageError
+from symphony_doctor.diagnosis.engine.mute import has_mute
+from symphony_doctor.diagnosis.why.answer import WhyAnswer, answer_to
+from symphony_doctor.diagnosis.why.complaint import Complaint
+from symphony_doctor.diagnosis.why.context import RequestContext
+from symphony_doctor.diagnosis.why.inquiry import RequestInquiry
+from symphony_doctor.diagnosis.why.listening import listen_to, with_refusal
+from symphony_doctor.diagnosis.why.log_search import search
+from symphony_doctor.diagnosis.why.log_warnings import read_warnings
+from symphony_doctor.diagnosis.why.patch_release import old_patch_release
+from symphony_doctor.diagnosis.why.report import WhyResult
+from symphony_doctor.diagnosis.why.responses import LiveEvidence, answered
 from symphony_doctor.formats.nats.known_errors import KnownError, known_error
+from symphony_doctor.formats.secrets.redaction import Secrets
 from symphony_doctor.model.access import Means
 from symphony_doctor.model.check import Check
 from symphony_doctor.model.cluster import Cluster
@@ -21,22 +32,11 @@ from symphony_doctor.model.finding import Remedy, Risk, Severity
 from symphony_doctor.model.judging import Threshold
 from symphony_doctor.model.log import Log
 from symphony_doctor.model.report import Report, ReportedFinding, root_id
-from symphony_doctor.secrets.redaction import Secrets
+from symphony_doctor.remedies.render import RemedyRenderer
 from symphony_doctor.sources.files.file_system import LogFiles
 from symphony_doctor.sources.nats.credentials import Credentials
 from symphony_doctor.sources.node_hosts import node_hosts
 from symphony_doctor.sources.request import Request
-from symphony_doctor.steps.render import RemedyRenderer
-from symphony_doctor.why.answer import WhyAnswer, answer_to
-from symphony_doctor.why.complaint import Complaint
-from symphony_doctor.why.context import RequestContext
-from symphony_doctor.why.inquiry import RequestInquiry
-from symphony_doctor.why.listening import listen_to, with_refusal
-from symphony_doctor.why.log_search import search
-from symphony_doctor.why.log_warnings import read_warnings
-from symphony_doctor.why.patch_release import old_patch_release
-from symphony_doctor.why.report import WhyResult
-from symphony_doctor.why.responses import LiveEvidence, answered
 from symphony_doctor.workflows.diagnose import diagnose_with_snapshot, surroundings_of, with_feasible_commands
 from symphony_doctor.workflows.gather import observe, until_stopped
 from symphony_doctor.workflows.next_command import with_next_command

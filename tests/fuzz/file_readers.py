@@ -9,12 +9,14 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from symphony_doctor.changes.journal import NAME as JOURNAL
-from symphony_doctor.changes.journal import Journal
+from symphony_doctor.changes.repairs.history import history
+from symphony_doctor.changes.repairs.saved_report import read_saved
+from symphony_doctor.changes.session.journal import NAME as JOURNAL
+from symphony_doctor.changes.session.journal import Journal
 from symphony_doctor.cli.baseline import read_report
 from symphony_doctor.cli.inventory import load_inventory, login_options_from, read_targets
 from symphony_doctor.cli.login import LoginOptions
-from symphony_doctor.errors import InputError, UsageError
+from symphony_doctor.common.errors import InputError, UsageError
 from symphony_doctor.formats import backup_manifest, pprof, symphony_config
 from symphony_doctor.formats.logs.digest import LogDigest
 from symphony_doctor.formats.logs.journald import journald_lines
@@ -26,9 +28,7 @@ from symphony_doctor.formats.nats.s2 import S2Error
 from symphony_doctor.formats.position import FormatError
 from symphony_doctor.formats.secrets import find as secret_values
 from symphony_doctor.formats.services.kubernetes_objects import PodObject, parse_list
-from symphony_doctor.repairs.history import history
-from symphony_doctor.repairs.saved_report import read_saved
-from symphony_doctor.reports.comparison import compare, comparison_json, list_comparison
+from symphony_doctor.output.reports.comparison import compare, comparison_json, list_comparison
 from symphony_doctor.sources import load_balancer
 from symphony_doctor.sources.bundle import read_bundle
 from symphony_doctor.sources.content.block_files import parse_listing

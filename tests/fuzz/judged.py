@@ -9,10 +9,10 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from symphony_doctor.bundles.manifest import SNAPSHOT, BundleError, check_time, read_json
-from symphony_doctor.engine.diagnose import diagnose
+from symphony_doctor.diagnosis.engine.diagnose import diagnose
 from symphony_doctor.model.report import CheckStatus, Report
-from symphony_doctor.reports import FORMATS
+from symphony_doctor.output.reports import FORMATS
+from symphony_doctor.sources.bundles.manifest import SNAPSHOT, BundleError, check_time, read_json
 from symphony_doctor.sources.observation import ServerAnswers, Snapshot
 from symphony_doctor.testing import installed_checks
 from symphony_doctor.workflows.gather import cluster_of

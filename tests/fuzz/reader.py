@@ -11,7 +11,7 @@ from functools import cache
 from pathlib import Path
 
 from symphony_doctor.cli.exit_status import redact_message
-from symphony_doctor.secrets.redaction import Secrets
+from symphony_doctor.formats.secrets.redaction import Secrets
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from symphony_doctor.backup.restore.plan import RECREATED
-from symphony_doctor.jetstream.client import JetStreamClient
+from symphony_doctor.changes.backup.restore.plan import RECREATED
+from symphony_doctor.changes.jetstream.client import JetStreamClient
 from symphony_doctor.lab import buckets, control
 from symphony_doctor.model.policy import SYSTEM_BUCKETS
 from tests.support.documented import user_commands

@@ -23,8 +23,8 @@ PATIENCE = "--timeout 30s"
 
 COPY = """
 import asyncio, os, pathlib
-from symphony_doctor.operations.files import write
-from symphony_doctor.operations.shell import NodeShell
+from symphony_doctor.changes.nodes.files import write
+from symphony_doctor.changes.nodes.shell import NodeShell
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.remote.host import SshHost
 

@@ -129,11 +129,11 @@ def test_it_needs_glibc_alone_and_writes_nothing(tmp_path: Path) -> None:
 
 
 def test_it_has_the_shell_scripts() -> None:
-    scripts = (Path(__file__).parents[2] / "symphony_doctor" / "scripts").glob("*.sh")
+    scripts = (Path(__file__).parents[2] / "symphony_doctor" / "remedies" / "scripts").glob("*.sh")
     with zipfile.ZipFile(PROGRAM) as archive:
         packed = {name for name in archive.namelist() if name.endswith(".sh")}
 
-    assert packed >= {f"symphony_doctor/scripts/{script.name}" for script in scripts}
+    assert packed >= {f"symphony_doctor/remedies/scripts/{script.name}" for script in scripts}
 
 
 def test_why_has_its_table_of_errors(tmp_path: Path) -> None:

@@ -66,11 +66,11 @@ def in_tree(pattern: str) -> set[str]:
 def test_every_module_of_the_tree_is_in_the_wheel_and_nothing_else(wheel: Path) -> None:
     data = {
         "symphony_doctor/py.typed",
-        "symphony_doctor/scripts/library.sh",
-        "symphony_doctor/reports/report-v1.schema.json",
-        "symphony_doctor/reports/html/page.html.j2",
-        "symphony_doctor/reports/html/page.css",
-        "symphony_doctor/reports/html/page.js",
+        "symphony_doctor/remedies/scripts/library.sh",
+        "symphony_doctor/output/reports/report-v1.schema.json",
+        "symphony_doctor/output/reports/html/page.html.j2",
+        "symphony_doctor/output/reports/html/page.css",
+        "symphony_doctor/output/reports/html/page.js",
     }
     others = {str(path.relative_to(TREE)) for path in (TREE / "symphony_doctor").rglob("*.*") if path.is_file()}
     others = {name for name in others if not name.endswith((".py", ".pyc"))}
@@ -183,8 +183,8 @@ def test_the_installed_wheel_reads_its_package_data(installed: Path) -> None:
     code = """
 from symphony_doctor.formats.nats.config import parse
 from symphony_doctor.model.report import Report
-from symphony_doctor.reports import FORMATS
-from symphony_doctor.reports.json_v1 import schema
+from symphony_doctor.output.reports import FORMATS
+from symphony_doctor.output.reports.json_v1 import schema
 page = FORMATS["html"](Report("0.1.0", 0.0, "east", (), (), (), ()))
 print(page[-8:], schema()["$schema"])
 print(parse(b"port: 4222", "nats.config", read_include=lambda name: b"", environment={}).entries)

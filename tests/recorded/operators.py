@@ -6,9 +6,9 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from symphony_doctor.changes.repair_options import RepairOptions
-from symphony_doctor.engine.diagnose import diagnose
-from symphony_doctor.engine.summarise import summarise
+from symphony_doctor.changes.session.repair_options import RepairOptions
+from symphony_doctor.diagnosis.engine.diagnose import diagnose
+from symphony_doctor.diagnosis.engine.summarise import summarise
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.remote.host import SshHost, split_location
 from symphony_doctor.sources.request import Request

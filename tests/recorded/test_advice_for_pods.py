@@ -7,7 +7,7 @@ import re
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.engine.diagnose import diagnose
+from symphony_doctor.diagnosis.engine.diagnose import diagnose
 from symphony_doctor.model.blocks import block_lines
 from symphony_doctor.model.evidence import NOT_ASKED, Seen
 from symphony_doctor.sources.bundle import read_bundle

@@ -6,8 +6,8 @@ from functools import cache
 
 import pytest
 
-from symphony_doctor.engine.diagnose import diagnose
-from symphony_doctor.engine.summarise import summarise
+from symphony_doctor.diagnosis.engine.diagnose import diagnose
+from symphony_doctor.diagnosis.engine.summarise import summarise
 from tests.measure.following import causes, claims
 from tests.measure.following.mistake import Mistake
 from tests.measure.following.truth import Truth

@@ -9,12 +9,12 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.bundles.collection import COLLECTION, Collection, read_collection
-from symphony_doctor.bundles.files import BundleFile
-from symphony_doctor.bundles.manifest import SNAPSHOT, Manifest, to_json
+from symphony_doctor.formats.secrets.redaction import Secrets
 from symphony_doctor.model.evidence import Seen
-from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.bundle import read_bundle
+from symphony_doctor.sources.bundles.collection import COLLECTION, Collection, read_collection
+from symphony_doctor.sources.bundles.files import BundleFile
+from symphony_doctor.sources.bundles.manifest import SNAPSHOT, Manifest, to_json
 from symphony_doctor.sources.observation import NodeFiles, Observation, Snapshot
 from symphony_doctor.workflows.bundle import write_bundle
 from tests.support.program import call

@@ -6,7 +6,7 @@ from functools import cache
 
 import pytest
 
-from symphony_doctor.commands import run
+from symphony_doctor.cli.commands import run
 from symphony_doctor.lab.faults import FAULTS
 from tests.hosts import faults as on_hosts
 from tests.support.diagnosing import MODES, above_info, roots

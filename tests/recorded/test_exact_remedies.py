@@ -7,13 +7,13 @@ import re
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.engine.diagnose import diagnose
+from symphony_doctor.changes.repairs.actions.accounts import push
+from symphony_doctor.diagnosis.engine.diagnose import diagnose
 from symphony_doctor.model.action import Refusal
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import NOT_ASKED, Seen
 from symphony_doctor.model.finding import Remedy
 from symphony_doctor.model.steps import Doctor, Edit, Nats, Stop
-from symphony_doctor.repairs.actions.accounts import push
 from symphony_doctor.sources.bundle import read_bundle
 from symphony_doctor.testing import changed, installed_checks, judge
 from symphony_doctor.workflows.fix.steps import all_actions

@@ -7,10 +7,10 @@ from msgspec.structs import replace
 
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.plan import Permit
-from symphony_doctor.reports._writes import writes_of
-from symphony_doctor.reports.interactive import for_terminal
-from symphony_doctor.reports.nagios import to_nagios
-from symphony_doctor.reports.text.screen import to_screen
+from symphony_doctor.output.reports._writes import writes_of
+from symphony_doctor.output.reports.interactive import for_terminal
+from symphony_doctor.output.reports.nagios import to_nagios
+from symphony_doctor.output.reports.text.screen import to_screen
 from tests.measure.following.screens import Screen
 from tests.unit.reports import builder
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from symphony_doctor.api import Operation
-from symphony_doctor.engine.diagnose import diagnose
+from symphony_doctor.diagnosis.engine.diagnose import diagnose
 from symphony_doctor.safety.gate import Gate, RefusalKind
 from symphony_doctor.sources.bundle import read_bundle
 from symphony_doctor.testing import installed_checks

@@ -3,9 +3,9 @@
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.changes.repair_access import repair_access_of, shells_of
-from symphony_doctor.changes.repair_options import RepairOptions
-from symphony_doctor.changes.system_access import lacks_system_account, plan_key
+from symphony_doctor.changes.session.repair_access import repair_access_of, shells_of
+from symphony_doctor.changes.session.repair_options import RepairOptions
+from symphony_doctor.changes.session.system_access import lacks_system_account, plan_key
 from symphony_doctor.model.action import Refusal
 from symphony_doctor.model.command import Operation
 from symphony_doctor.safety.gate import Gate

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.model.evidence import Missing, Reason
 from symphony_doctor.model.finding import Gap, Severity
-from symphony_doctor.reports.text.screen import to_screen
+from symphony_doctor.output.reports.text.screen import to_screen
 from symphony_doctor.safety import system_account_restart
 from symphony_doctor.workflows.fix.offers import with_fix_commands
 from symphony_doctor.workflows.next_command import with_next_command

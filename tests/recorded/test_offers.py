@@ -2,8 +2,8 @@
 
 import pytest
 
-from symphony_doctor.changes.repair_options import RepairOptions
-from symphony_doctor.changes.system_access import plan_key
+from symphony_doctor.changes.session.repair_options import RepairOptions
+from symphony_doctor.changes.session.system_access import plan_key
 from symphony_doctor.model.plan import Permit
 from symphony_doctor.workflows.fix.planner import Planner
 

@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.engine.diagnose import diagnose
+from symphony_doctor.diagnosis.engine.diagnose import diagnose
 from symphony_doctor.testing import changed
 
 from .operators import Operator, checks

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.engine.diagnose import diagnose
+from symphony_doctor.diagnosis.engine.diagnose import diagnose
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.instance import Instance
 from symphony_doctor.sources.bundle import read_bundle

@@ -5,9 +5,9 @@ import re
 import pytest
 
 from symphony_doctor.model.words import wrap
-from symphony_doctor.reports._problems import problems_of
-from symphony_doctor.reports.interactive import for_terminal
-from symphony_doctor.reports.text.screen import to_screen
+from symphony_doctor.output.reports._problems import problems_of
+from symphony_doctor.output.reports.interactive import for_terminal
+from symphony_doctor.output.reports.text.screen import to_screen
 from tests.support.recordings import recordings
 
 from .operators import report_of

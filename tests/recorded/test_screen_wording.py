@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from symphony_doctor.reports.text.page import cut
+from symphony_doctor.output.reports.text.page import cut
 from tests.support.program import call
 from tests.support.recordings import recording
 

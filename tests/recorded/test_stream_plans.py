@@ -8,12 +8,12 @@ from unittest.mock import Mock
 import pytest
 from msgspec.structs import replace
 
+from symphony_doctor.changes.repairs.actions import meta, streams
 from symphony_doctor.model.action import Refusal, RepairRefused
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.jetstream import StreamListing
 from symphony_doctor.model.steps import OkToStop
-from symphony_doctor.repairs.actions import meta, streams
 from symphony_doctor.sources.bundle import read_bundle
 from symphony_doctor.testing import changed, judge
 from symphony_doctor.workflows.gather import cluster_of

@@ -3,10 +3,10 @@
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.changes.unfinished_work import PlannedWork, identity_of, may_concern
-from symphony_doctor.engine.diagnose import diagnose
+from symphony_doctor.changes.session.unfinished_work import PlannedWork, identity_of, may_concern
+from symphony_doctor.diagnosis.engine.diagnose import diagnose
 from symphony_doctor.model.evidence import Missing, Reason
-from symphony_doctor.reports.text.screen import to_screen
+from symphony_doctor.output.reports.text.screen import to_screen
 from symphony_doctor.workflows.check_selection import load_checks
 from symphony_doctor.workflows.next_command import with_next_command
 

@@ -4,9 +4,9 @@ import json
 
 import pytest
 
+from symphony_doctor.diagnosis.why.settings.declarations import can_refuse_declaration
+from symphony_doctor.diagnosis.why.settings.table import kinds_that_cause
 from symphony_doctor.formats.nats.known_errors import known_errors
-from symphony_doctor.why.settings.declarations import can_refuse_declaration
-from symphony_doctor.why.settings.table import kinds_that_cause
 from tests.support.program import call
 from tests.support.recordings import recording, recordings
 

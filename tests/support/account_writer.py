@@ -7,10 +7,10 @@ from contextlib import asynccontextmanager, suppress
 
 import nats.errors
 
+from symphony_doctor.changes.jetstream.resolvers import UPDATE
 from symphony_doctor.formats.nats import jwt_make, nkey
 from symphony_doctor.formats.nats.jwt import decode
 from symphony_doctor.formats.nats.jwt_change import claims_of
-from symphony_doctor.jetstream.resolvers import UPDATE
 from symphony_doctor.lab import control
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.lab.faults import common

@@ -8,8 +8,8 @@ import tarfile
 from collections.abc import Iterable
 from pathlib import Path
 
-from symphony_doctor.bundles.files import BundleFile
-from symphony_doctor.bundles.manifest import KIND, MANIFEST, SCHEMA, SNAPSHOT, Manifest, entry_of, to_json
+from symphony_doctor.sources.bundles.files import BundleFile
+from symphony_doctor.sources.bundles.manifest import KIND, MANIFEST, SCHEMA, SNAPSHOT, Manifest, entry_of, to_json
 
 Member = tuple[tarfile.TarInfo, bytes]
 

@@ -10,13 +10,13 @@ from typing import Any
 
 from nats.aio.client import Client
 
+from symphony_doctor.changes.jetstream.client import JetStreamClient
+from symphony_doctor.changes.jetstream.resolvers import read_copies
+from symphony_doctor.changes.jetstream.snapshots import SnapshotHeader, upload
 from symphony_doctor.formats.backup_manifest import CHECKSUM, MANIFEST, SavedStream, checksum_of
 from symphony_doctor.formats.nats import jwt_make
 from symphony_doctor.formats.nats.jwt import Jwt, decode
 from symphony_doctor.formats.nats.jwt_change import claims_of, issued_at
-from symphony_doctor.jetstream.client import JetStreamClient
-from symphony_doctor.jetstream.resolvers import read_copies
-from symphony_doctor.jetstream.snapshots import SnapshotHeader, upload
 from symphony_doctor.lab import buckets, control
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.sources.backups import Backup, open_backup

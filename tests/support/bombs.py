@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator, Mapping
 from copy import deepcopy
 from typing import Any, Final
 
-from symphony_doctor.bundles.manifest import to_json
+from symphony_doctor.sources.bundles.manifest import to_json
 from symphony_doctor.sources.observation import NodeFiles, Observation, ServerAnswers, Snapshot
 from symphony_doctor.testing import healthy
 

@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any, TypeAlias
 
 from symphony_doctor.api import Check, Cluster, Operation
-from symphony_doctor.engine.run import CheckOutcome, run
+from symphony_doctor.diagnosis.engine.run import CheckOutcome, run
 from symphony_doctor.testing import judging
 
 RECORD = "BROKEN_CLUSTERS"

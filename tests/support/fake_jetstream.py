@@ -12,11 +12,11 @@ from types import SimpleNamespace
 
 import nats.errors
 
+from symphony_doctor.changes.jetstream.closing import TRIAL
+from symphony_doctor.changes.jetstream.trials import trial_name
+from symphony_doctor.common.polling import now
 from symphony_doctor.formats.nats.stream_archive import END, MAGIC, S2_HEAD, Archive, ArchiveEntry, chunks_of
-from symphony_doctor.jetstream.closing import TRIAL
-from symphony_doctor.jetstream.trials import trial_name
 from symphony_doctor.model.server_versions import release_numbers
-from symphony_doctor.polling import now
 from symphony_doctor.testing.parts import NOW, USER
 
 NODES = ("node1", "node2", "node3")

@@ -9,10 +9,10 @@ import sys
 from pathlib import Path
 from typing import Any, Self
 
-from symphony_doctor.changes.journal import Journal
+from symphony_doctor.changes.repairs.history import history
+from symphony_doctor.changes.session.journal import Journal
 from symphony_doctor.lab import buckets, control
 from symphony_doctor.lab.cluster import Lab
-from symphony_doctor.repairs.history import history
 from tests.support.diagnosing import Doctor
 from tests.support.program import call
 

@@ -14,8 +14,8 @@ from typing import Any
 
 from nats.aio.client import Client
 
+from symphony_doctor.cli.commands import fix, run
 from symphony_doctor.cli.main import main
-from symphony_doctor.commands import fix, run
 from symphony_doctor.workflows.fix import repair as _repair
 
 LOADED = (_repair, fix, run)

@@ -2,11 +2,11 @@
 
 import time
 
+from symphony_doctor.changes.jetstream.login import LoginEndpoint, connect
 from symphony_doctor.formats.nats import jwt_make, nkey
 from symphony_doctor.formats.nats.jwt import decode
 from symphony_doctor.formats.nats.jwt_change import claims_of
 from symphony_doctor.formats.nats.seeds import MadeUser
-from symphony_doctor.jetstream.login import LoginEndpoint, connect
 from symphony_doctor.lab import control
 from symphony_doctor.lab.ports import HOST
 from symphony_doctor.sources.nats.credentials import Credentials

@@ -9,7 +9,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from symphony_doctor.backup.stream_copy import write_file
+from symphony_doctor.changes.backup.stream_copy import write_file
 from symphony_doctor.formats import backup_manifest as manifests
 from symphony_doctor.formats.backup_manifest import BackupManifest, SavedAccount, SavedStream
 from symphony_doctor.sources.backups import Backup

@@ -17,12 +17,12 @@ from typing import Any
 import msgspec
 
 from symphony_doctor import __version__
-from symphony_doctor.bundles.files import BundleFile
-from symphony_doctor.bundles.key import key_name
-from symphony_doctor.bundles.manifest import KIND, SCHEMA, SNAPSHOT, Manifest, to_json
-from symphony_doctor.bundles.write import clean
+from symphony_doctor.formats.secrets.redaction import Secrets
 from symphony_doctor.lab.faults.common import MadeFault
-from symphony_doctor.secrets.redaction import Secrets
+from symphony_doctor.sources.bundles.files import BundleFile
+from symphony_doctor.sources.bundles.key import key_name
+from symphony_doctor.sources.bundles.manifest import KIND, SCHEMA, SNAPSHOT, Manifest, to_json
+from symphony_doctor.sources.bundles.write import clean
 from symphony_doctor.sources.observation import Snapshot
 from symphony_doctor.workflows.bundle import write_bundle
 from symphony_doctor.workflows.gather import cluster_of

@@ -2,14 +2,14 @@
 
 from msgspec.structs import replace
 
-from symphony_doctor.changes.dialogue import Dialogue
-from symphony_doctor.changes.repair_options import RepairOptions
-from symphony_doctor.changes.runner.checklist import Checklist
-from symphony_doctor.changes.runner.runner import Runner
-from symphony_doctor.changes.session import ChangeSession
-from symphony_doctor.engine.diagnose import diagnose
+from symphony_doctor.changes.session.dialogue import Dialogue
+from symphony_doctor.changes.session.repair_options import RepairOptions
+from symphony_doctor.changes.session.runner.checklist import Checklist
+from symphony_doctor.changes.session.runner.runner import Runner
+from symphony_doctor.changes.session.session import ChangeSession
+from symphony_doctor.diagnosis.engine.diagnose import diagnose
+from symphony_doctor.formats.secrets.redaction import Secrets
 from symphony_doctor.model.evidence import Seen
-from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.request import Request
 from symphony_doctor.testing import changed, healthy
 from symphony_doctor.workflows.fix.steps import Repairs

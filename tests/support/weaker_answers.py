@@ -6,12 +6,12 @@ from unittest.mock import patch
 
 from msgspec.structs import replace
 
+from symphony_doctor.diagnosis.probe import login
+from symphony_doctor.diagnosis.probe.client import Client, StepError
+from symphony_doctor.diagnosis.why import inquiry
 from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.jetstream import StreamListing
-from symphony_doctor.probe import login
-from symphony_doctor.probe.client import Client, StepError
 from symphony_doctor.sources.observation import SYSTEM_ANSWERS, NodeFiles, ResolverPack, ServerAnswers
-from symphony_doctor.why import inquiry
 from symphony_doctor.workflows import second_sample
 from tests.plugins.draws import some_of
 from tests.support.program import call

@@ -6,8 +6,8 @@ from unittest.mock import patch
 
 import pytest
 
+from symphony_doctor.common.polling import poll
 from symphony_doctor.lab.cluster import Lab
-from symphony_doctor.polling import poll
 from tests.support.servers import server_of
 from tests.support.tenants import Tenant
 

@@ -35,7 +35,7 @@ def test_the_block_is_a_rule_file_about_metrics_that_exist() -> None:
     assert group.keys() == {"name", "rules"}
     assert all({"alert", "expr"} <= rule.keys() <= {"alert", "expr", "for", "annotations"} for rule in group["rules"])
     assert f"absent({RUN})" in [rule["expr"] for rule in group["rules"]]
-    source = (ROOT / "symphony_doctor" / "reports" / "prometheus.py").read_text()
+    source = (ROOT / "symphony_doctor" / "output" / "reports" / "prometheus.py").read_text()
     assert all(re.search(rf'gauge\(\s*"{name}"', source) for name in re.findall(r"symphony_doctor_(\w+)", RULES))
 
 

@@ -7,7 +7,7 @@ from functools import cache
 import pytest
 
 from symphony_doctor.api import Check, Cluster, Kind
-from symphony_doctor.engine.run import CheckOutcome, run
+from symphony_doctor.diagnosis.engine.run import CheckOutcome, run
 from symphony_doctor.model.report import CheckStatus
 from symphony_doctor.testing import healthy, installed_checks, judge, without
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner, Result
 
-from symphony_doctor.commands.backup import command
+from symphony_doctor.cli.commands.backup import command
 from symphony_doctor.formats.backup_manifest import MANIFEST, Omission
 from tests.support.made_backups import saved_stream, write_backup
 

@@ -16,16 +16,16 @@ import pyrage
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.backup import folder as folders
-from symphony_doctor.backup.digests import damaged_files
-from symphony_doctor.backup.identity import Encryption, decrypt_identity, encrypt_identity
-from symphony_doctor.backup.save import run as saving
-from symphony_doctor.backup.stream_copy import write_file
-from symphony_doctor.errors import InputError
+from symphony_doctor.changes.backup import folder as folders
+from symphony_doctor.changes.backup.digests import damaged_files
+from symphony_doctor.changes.backup.identity import Encryption, decrypt_identity, encrypt_identity
+from symphony_doctor.changes.backup.save import run as saving
+from symphony_doctor.changes.backup.stream_copy import write_file
+from symphony_doctor.common.errors import InputError
 from symphony_doctor.formats import backup_manifest
 from symphony_doctor.formats.backup_manifest import BadBackupError, SavedIdentity, is_safe_path, safe_name
 from symphony_doctor.formats.nats.stream_archive import ENTRIES, S2_HEAD, TAR, Archive, chunks_of, flaw_of
-from symphony_doctor.reports.stream_progress import StreamWorkProgress
+from symphony_doctor.output.reports.stream_progress import StreamWorkProgress
 from symphony_doctor.sources.backups import Backup, open_backup
 from tests.support.program import call
 from tests.surface import RELEASED

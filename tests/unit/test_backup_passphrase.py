@@ -7,12 +7,12 @@ import pyrage
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.backup.folder import seal
-from symphony_doctor.backup.identity import Encryption, encrypt_identity
-from symphony_doctor.backup.passphrase import earlier_spellings
-from symphony_doctor.backup.stream_copy import write_file
+from symphony_doctor.changes.backup.folder import seal
+from symphony_doctor.changes.backup.identity import Encryption, encrypt_identity
+from symphony_doctor.changes.backup.passphrase import earlier_spellings
+from symphony_doctor.changes.backup.stream_copy import write_file
 from symphony_doctor.cli.backup_secrets import encryption_of, secret_for
-from symphony_doctor.errors import InputError
+from symphony_doctor.common.errors import InputError
 from symphony_doctor.formats.backup_manifest import SavedIdentity
 from symphony_doctor.sources.backups import open_backup
 from tests.support.program import call

@@ -9,11 +9,16 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.backup.folder import seal
-from symphony_doctor.backup.retention.losses import ExpectedStreams
-from symphony_doctor.backup.retention.policy import BackupRetention, plan_removal, remove_backups, settle_removal
-from symphony_doctor.backup.retention.text import removal_document, removal_plan_lines, removal_result_lines
-from symphony_doctor.backup.stream_copy import write_file
+from symphony_doctor.changes.backup.folder import seal
+from symphony_doctor.changes.backup.retention.losses import ExpectedStreams
+from symphony_doctor.changes.backup.retention.policy import (
+    BackupRetention,
+    plan_removal,
+    remove_backups,
+    settle_removal,
+)
+from symphony_doctor.changes.backup.retention.text import removal_document, removal_plan_lines, removal_result_lines
+from symphony_doctor.changes.backup.stream_copy import write_file
 from symphony_doctor.formats.backup_manifest import Omission, SavedFile, SavedIdentity
 from symphony_doctor.formats.nats.stream_archive import END, MAGIC, S2_HEAD, ArchiveEntry, chunks_of
 from symphony_doctor.sources.backups import Backup

@@ -2,10 +2,10 @@
 
 import pytest
 
+from symphony_doctor.diagnosis.why.answer import LINKS
+from symphony_doctor.diagnosis.why.complaint import Complaint
 from symphony_doctor.formats.nats.known_errors import known_error, known_errors
 from symphony_doctor.model.check import is_of_family
-from symphony_doctor.why.answer import LINKS
-from symphony_doctor.why.complaint import Complaint
 from symphony_doctor.workflows.check_selection import load_checks
 from tests.support.program import call
 

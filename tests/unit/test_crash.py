@@ -10,8 +10,8 @@ import click
 import pytest
 
 from symphony_doctor.cli import main
-from symphony_doctor.engine.run import run as run_checks
-from symphony_doctor.errors import InputError
+from symphony_doctor.common.errors import InputError
+from symphony_doctor.diagnosis.engine.run import run as run_checks
 from symphony_doctor.formats.nats.config import parse
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.finding import Finding, Gap
@@ -32,7 +32,7 @@ def crash(monkeypatch: pytest.MonkeyPatch, work: Callable[[], object], *options:
     def command(words: tuple[str, ...]) -> None:
         work()
 
-    monkeypatch.setattr("symphony_doctor.commands.checks.command", command)
+    monkeypatch.setattr("symphony_doctor.cli.commands.checks.command", command)
     return main.run([*options, "checks", "--node", "/srv/acme", "--login=alice:pw"])
 
 

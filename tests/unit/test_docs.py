@@ -10,10 +10,10 @@ from pathlib import Path
 import pytest
 
 from symphony_doctor.api import ActionIO, Check
-from symphony_doctor.engine.explain import DOCS
-from symphony_doctor.engine.load import load_actions
-from symphony_doctor.engine.providers import BUILT_IN_ACTIONS
-from symphony_doctor.reports.check_list import explain_check
+from symphony_doctor.diagnosis.engine.explain import DOCS
+from symphony_doctor.diagnosis.engine.load import load_actions
+from symphony_doctor.diagnosis.engine.providers import BUILT_IN_ACTIONS
+from symphony_doctor.output.reports.check_list import explain_check
 from tests.support.tools import ROOT, tool
 
 

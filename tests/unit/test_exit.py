@@ -11,7 +11,7 @@ PROGRAM = """
 import logging, os, signal, sys, threading
 from symphony_doctor import entry
 from symphony_doctor.cli import main
-from symphony_doctor.engine.isolation import attempt_each
+from symphony_doctor.diagnosis.engine.isolation import attempt_each
 
 began = threading.Event()
 
@@ -103,7 +103,7 @@ TERMINATED_LOOP = """
 import asyncio, os, signal, time
 from symphony_doctor import entry
 from symphony_doctor.cli import main
-from symphony_doctor.console.interrupts import run_interruptible
+from symphony_doctor.output.terminal.interrupts import run_interruptible
 
 def terminate():
     signal.raise_signal(signal.SIGTERM)
@@ -167,9 +167,9 @@ def test_sigterm_ends_the_event_loop_at_any_moment(moment: str) -> None:
 PENDING_CLEANUP = """
 import asyncio, signal, sys
 from symphony_doctor import entry
-from symphony_doctor.cleanup import needing_cleanup, uninterrupted
+from symphony_doctor.common.cleanup import needing_cleanup, uninterrupted
 from symphony_doctor.cli import main
-from symphony_doctor.console.interrupts import run_interruptible
+from symphony_doctor.output.terminal.interrupts import run_interruptible
 
 signal.signal(signal.SIGINT, signal.default_int_handler)
 signal.signal(signal.SIGHUP, signal.SIG_DFL)

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.changes.system_access import KeyPlan
+from symphony_doctor.changes.session.system_access import KeyPlan
 from symphony_doctor.model.action import ActionStep
 from symphony_doctor.model.finding import Risk
 from symphony_doctor.model.plan import PlannedRestart, PlannedStep, RepairPlan, StepOutcome, StepVerdict

@@ -8,14 +8,14 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from symphony_doctor.api import Cluster, Edit, Finding, Remedy, Restart, Seen, Severity, Start, Subject, check
-from symphony_doctor.changes.repair_options import RepairOptions
+from symphony_doctor.changes.session.repair_options import RepairOptions
 from symphony_doctor.cli.paths import with_absolute_path
-from symphony_doctor.engine.diagnose import diagnose
-from symphony_doctor.engine.providers import BUILT_IN_ORIGIN
+from symphony_doctor.diagnosis.engine.diagnose import diagnose
+from symphony_doctor.diagnosis.engine.providers import BUILT_IN_ORIGIN
 from symphony_doctor.model.evidence import Missing, Reason
 from symphony_doctor.model.plan import RepairPlan
 from symphony_doctor.model.report import Report
-from symphony_doctor.reports.text.screen import to_screen
+from symphony_doctor.output.reports.text.screen import to_screen
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.request import Request
 from symphony_doctor.testing import changed, healthy
@@ -100,7 +100,7 @@ def test_each_of_two_findings_has_its_own_command_and_many_share_one() -> None:
 
 
 def test_a_plan_that_fails_costs_only_its_offer(monkeypatch) -> None:
-    monkeypatch.setattr("symphony_doctor.repairs.plan.steps_of", lambda *_: 1 / 0)
+    monkeypatch.setattr("symphony_doctor.changes.repairs.plan.steps_of", lambda *_: 1 / 0)
     report = offered(healthy(), Remedy("Scale", (), action="stream.set-replicas"), restart("node2"))
     assert sorted(map(bool, commands(report))) == [False, True]
 

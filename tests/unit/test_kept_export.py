@@ -8,12 +8,12 @@ import tarfile
 
 import pytest
 
-from symphony_doctor.backup.restore_points import export as exporting
-from symphony_doctor.backup.restore_points.export import StreamLocation, export_streams
-from symphony_doctor.errors import NotDoneError
+from symphony_doctor.changes.backup.restore_points import export as exporting
+from symphony_doctor.changes.backup.restore_points.export import StreamLocation, export_streams
+from symphony_doctor.changes.nodes.shell import NodeShell
+from symphony_doctor.common.errors import NotDoneError
 from symphony_doctor.formats.nats import s2
 from symphony_doctor.formats.nats.message_block import TOMBSTONE
-from symphony_doctor.operations.shell import NodeShell
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.testing import USER
 

@@ -7,8 +7,8 @@ from collections.abc import Iterator
 from msgspec.structs import replace
 
 from symphony_doctor.api import Because, Cluster, Finding, Gap, Kind, Same, Seen, Severity, Subject, check, known
-from symphony_doctor.engine.confirmation import LIVE, findings_need_confirming
-from symphony_doctor.engine.diagnose import diagnose
+from symphony_doctor.diagnosis.engine.confirmation import LIVE, findings_need_confirming
+from symphony_doctor.diagnosis.engine.diagnose import diagnose
 from symphony_doctor.model.cluster import ONE_SAMPLE, with_earlier
 from symphony_doctor.model.report import CheckStatus
 from symphony_doctor.testing import changed, healthy, installed_checks, without

@@ -7,7 +7,7 @@ import json
 import pytest
 
 from symphony_doctor.formats.secrets.find import SecretKind
-from symphony_doctor.secrets.leaks import Leak, Needle, is_ordinary, needles, search
+from symphony_doctor.formats.secrets.leaks import Leak, Needle, is_ordinary, needles, search
 
 LONG = "0123456789abcdefghijABCDEFGHIJ!#$%^*()[]"
 

@@ -10,7 +10,7 @@ import pytest
 from click.testing import CliRunner, Result
 
 from symphony_doctor.cli.main import cli
-from symphony_doctor.reports.areas import AREAS
+from symphony_doctor.output.reports.areas import AREAS
 from symphony_doctor.testing import checks_in
 from tests.support.tools import ROOT
 

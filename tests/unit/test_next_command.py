@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from symphony_doctor.commands import credentials
+from symphony_doctor.cli.commands import credentials
 from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows import next_command
 

@@ -16,7 +16,7 @@ from symphony_doctor.cli.request import ClusterOptions, cluster_options
 from symphony_doctor.model.command import Command, command_line, doctor_command, doctor_line, shell_line
 from symphony_doctor.model.offers import Launcher, carrying_options, for_another_machine, launched_by
 from symphony_doctor.model.words import wrap
-from symphony_doctor.reports.text.page import TextPage
+from symphony_doctor.output.reports.text.page import TextPage
 from symphony_doctor.sources.sudo_caller import is_started_by_sudo
 from tests.support.tools import ROOT
 
@@ -30,9 +30,9 @@ NOT_OFFERS = {
     "symphony_doctor/formats/backup_manifest.py",
     "symphony_doctor/lab/attempts.py",
     "symphony_doctor/lab/certificates.py",
-    "symphony_doctor/probe/bucket.py",
+    "symphony_doctor/diagnosis/probe/bucket.py",
     "symphony_doctor/sources/content/verification.py",
-    "symphony_doctor/why/report.py",
+    "symphony_doctor/diagnosis/why/report.py",
     "symphony_doctor/workflows/diagnose.py",
     "symphony_doctor/workflows/new_check.py",
 }

@@ -6,13 +6,13 @@ import sys
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.changes.dialogue import Dialogue
+from symphony_doctor.changes.nodes.shell import NodeShell
+from symphony_doctor.changes.session.dialogue import Dialogue
 from symphony_doctor.model.action import Action, ActionStep, Refusal
 from symphony_doctor.model.finding import Finding, Remedy, Risk, Severity, Subject
 from symphony_doctor.model.plan import PlannedStep, StepOutcome, StepVerdict
 from symphony_doctor.model.report import ReportedFinding
 from symphony_doctor.model.steps import Start
-from symphony_doctor.operations.shell import NodeShell
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.testing import changed, healthy
 from symphony_doctor.workflows.fix.progress import RepairProgress

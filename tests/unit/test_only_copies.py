@@ -5,16 +5,16 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.engine.gating import Gating
+from symphony_doctor.changes.repairs.actions.meta import remove_peer
+from symphony_doctor.changes.repairs.actions.procedure import parameters_of, procedure
+from symphony_doctor.diagnosis.engine.gating import Gating
 from symphony_doctor.legacy.commands import with_procedure
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Command, Operation
 from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.finding import Remedy, Risk
 from symphony_doctor.model.jetstream import Consumer, StreamState
-from symphony_doctor.repairs.actions.meta import remove_peer
-from symphony_doctor.repairs.actions.procedure import parameters_of, procedure
-from symphony_doctor.reports.stopping import stopping_document, stopping_lines
+from symphony_doctor.output.reports.stopping import stopping_document, stopping_lines
 from symphony_doctor.safety.gate import Gate
 from symphony_doctor.safety.only_copies import DataPlacement, OnlyCopy, lost_with
 from symphony_doctor.safety.prediction import PossibleLoss

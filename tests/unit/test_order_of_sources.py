@@ -10,8 +10,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from symphony_doctor.assemble import RunScope, assemble
-from symphony_doctor.engine.diagnose import diagnose
+from symphony_doctor.diagnosis.assemble import RunScope, assemble
+from symphony_doctor.diagnosis.engine.diagnose import diagnose
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.evidence import EvidenceState, Missing, Seen
 from symphony_doctor.model.jetstream import JetStream

@@ -8,11 +8,11 @@ from pathlib import Path
 
 import pytest
 
+from symphony_doctor.diagnosis.why.answer import LINKS
+from symphony_doctor.diagnosis.why.complaint import MAX_ERROR_CHARACTERS, Complaint
+from symphony_doctor.diagnosis.why.pasted_error import complaint_of
+from symphony_doctor.diagnosis.why.without_cluster import QUESTIONS
 from symphony_doctor.formats.nats.known_errors import known_error
-from symphony_doctor.why.answer import LINKS
-from symphony_doctor.why.complaint import MAX_ERROR_CHARACTERS, Complaint
-from symphony_doctor.why.pasted_error import complaint_of
-from symphony_doctor.why.without_cluster import QUESTIONS
 from tests.measure.client_errors.failures import COPIES, mistakes, recordings
 from tests.support.program import call
 from tests.surface import RELEASED

@@ -4,11 +4,11 @@ import json
 
 import pytest
 
+from symphony_doctor.diagnosis.why.complaint import MAX_ERROR_CHARACTERS, Complaint
+from symphony_doctor.diagnosis.why.pasted_error import complaint_of
+from symphony_doctor.diagnosis.why.pasted_secrets import has_secret
 from symphony_doctor.formats.nats import jwt_make
 from symphony_doctor.formats.nats.nkey import NkeyKind, create_seed, public_of_seed
-from symphony_doctor.why.complaint import MAX_ERROR_CHARACTERS, Complaint
-from symphony_doctor.why.pasted_error import complaint_of
-from symphony_doctor.why.pasted_secrets import has_secret
 from tests.support.program import call
 from tests.surface import RELEASED
 

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from symphony_doctor.polling import poll
+from symphony_doctor.common.polling import poll
 from tests.support.virtual_time import run
 
 

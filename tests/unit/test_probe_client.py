@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from symphony_doctor.probe.client import NO_RESPONDERS, Client, Message, StepError
+from symphony_doctor.diagnosis.probe.client import NO_RESPONDERS, Client, Message, StepError
 from symphony_doctor.sources.channel import Channel
 from symphony_doctor.sources.nats.credentials import Credentials
 from tests.support import virtual_time

@@ -14,9 +14,9 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.bundles.manifest import read_json, to_json
 from symphony_doctor.model.evidence import EvidenceState, Missing, Reason
 from symphony_doctor.model.reason import sentence
+from symphony_doctor.sources.bundles.manifest import read_json, to_json
 from symphony_doctor.sources.deadline import connection_failure, describe_connection_error
 
 ROOT = Path(__file__).parents[2]
@@ -100,7 +100,7 @@ def test_no_code_compares_or_parses_sentences() -> None:
     assert [f"{path}:{line}" for path in SOURCES for line in compared_sentences(path.read_text("utf-8"))] == []
 
 
-WITHOUT_REASON = {"assemble/missing_reasons.py": 1, "sources/node/accounts.py": 1, "testing/judging.py": 1}
+WITHOUT_REASON = {"diagnosis/assemble/missing_reasons.py": 1, "sources/node/accounts.py": 1, "testing/judging.py": 1}
 """Modules that may make missing evidence without a reason: those join several reasons, or stand in for any."""
 
 

@@ -19,8 +19,8 @@ from symphony_doctor.formats.nats import jwt_make, nkey
 from symphony_doctor.formats.nats.nkey import NkeyKind
 from symphony_doctor.formats.printable import printable
 from symphony_doctor.formats.secrets.find import SecretKind
-from symphony_doctor.secrets.leaks import is_ordinary
-from symphony_doctor.secrets.redaction import Secrets
+from symphony_doctor.formats.secrets.leaks import is_ordinary
+from symphony_doctor.formats.secrets.redaction import Secrets
 
 NOW = 1_795_541_831
 PASSWORD = 'p@ss"<w>&\\ö 7'

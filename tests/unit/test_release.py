@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from symphony_doctor.cli.main import build_details
-from symphony_doctor.engine import providers
+from symphony_doctor.diagnosis.engine import providers
 
 TREE = Path(__file__).parents[2]
 

@@ -12,22 +12,22 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.changes import journal
+from symphony_doctor.changes.join import record as join_record
+from symphony_doctor.changes.repairs.history import history
+from symphony_doctor.changes.repairs.saved_report import read_saved
+from symphony_doctor.changes.session import journal
 from symphony_doctor.cli.baseline import read_report
-from symphony_doctor.engine.load import load_actions
-from symphony_doctor.engine.mute import mute
-from symphony_doctor.engine.providers import BUILT_IN_ACTIONS
+from symphony_doctor.diagnosis.engine.load import load_actions
+from symphony_doctor.diagnosis.engine.mute import mute
+from symphony_doctor.diagnosis.engine.providers import BUILT_IN_ACTIONS
 from symphony_doctor.formats.inventory import read_inventory
-from symphony_doctor.join import record as join_record
 from symphony_doctor.lab.state import load_state
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.judging import Mute
 from symphony_doctor.model.report import Report
-from symphony_doctor.repairs.history import history
-from symphony_doctor.repairs.saved_report import read_saved
-from symphony_doctor.reports.baseline import narrow_to_baseline_changes
-from symphony_doctor.reports.comparison import compare
-from symphony_doctor.reports.json_v1 import SCHEMA, convert, to_json
+from symphony_doctor.output.reports.baseline import narrow_to_baseline_changes
+from symphony_doctor.output.reports.comparison import compare
+from symphony_doctor.output.reports.json_v1 import SCHEMA, convert, to_json
 from symphony_doctor.testing import installed_checks
 from tests.surface import RELEASED, report_of
 

@@ -7,7 +7,7 @@ from unittest.mock import AsyncMock
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.changes.runner.node_steps import RestartNode
+from symphony_doctor.changes.session.runner.node_steps import RestartNode
 from symphony_doctor.model.action import RepairRefused
 from symphony_doctor.safety.gate import AcceptedRisks
 from symphony_doctor.testing import healthy

@@ -9,9 +9,10 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.changes.repair_access import repair_access_of
-from symphony_doctor.changes.repair_options import RepairOptions
-from symphony_doctor.changes.session import ConfirmedChange
+from symphony_doctor.changes.nodes.shell import NodeShell
+from symphony_doctor.changes.session.repair_access import repair_access_of
+from symphony_doctor.changes.session.repair_options import RepairOptions
+from symphony_doctor.changes.session.session import ConfirmedChange
 from symphony_doctor.legacy.commands import to_typed_steps, with_procedure
 from symphony_doctor.model.action import Action, ActionStep
 from symphony_doctor.model.cluster import Cluster
@@ -22,12 +23,11 @@ from symphony_doctor.model.kubernetes import Pod, PodMount, is_persistent
 from symphony_doctor.model.plan import Permit, PlannedRestart
 from symphony_doctor.model.quorum import absent_members
 from symphony_doctor.model.report import Report, ReportedFinding
-from symphony_doctor.operations.shell import NodeShell
+from symphony_doctor.remedies.render import RemedyRenderer
 from symphony_doctor.safety.gate import Gate
 from symphony_doctor.safety.prediction import Prediction
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.request import Request
-from symphony_doctor.steps.render import RemedyRenderer
 from symphony_doctor.testing import healthy
 from symphony_doctor.workflows.fix.planner import Planner
 from symphony_doctor.workflows.fix.repair import diagnose_and_repair

@@ -10,19 +10,19 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.changes.journal import Journal
-from symphony_doctor.changes.leaders import LeaderMoveCounts, LedGroup, leads_of, meta_leader
-from symphony_doctor.changes.restarter import Restarter, in_order
-from symphony_doctor.changes.runner.node_steps import RestartNode, await_new_accounts, missing_accounts
-from symphony_doctor.changes.runner.record import RESUMABLE_SECONDS, PlanJob, PlanRecord, open_record
-from symphony_doctor.changes.session import ConfirmedChange
+from symphony_doctor.changes.nodes.shell import NodeFailed, NodeShell
+from symphony_doctor.changes.session.journal import Journal
+from symphony_doctor.changes.session.leaders import LeaderMoveCounts, LedGroup, leads_of, meta_leader
+from symphony_doctor.changes.session.restarter import Restarter, in_order
+from symphony_doctor.changes.session.runner.node_steps import RestartNode, await_new_accounts, missing_accounts
+from symphony_doctor.changes.session.runner.record import RESUMABLE_SECONDS, PlanJob, PlanRecord, open_record
+from symphony_doctor.changes.session.session import ConfirmedChange
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Operation
 from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.finding import Finding, Severity, Subject
 from symphony_doctor.model.report import ReportedFinding
 from symphony_doctor.model.server import Health
-from symphony_doctor.operations.shell import NodeFailed, NodeShell
 from symphony_doctor.safety.gate import AcceptedRisks, Gate, RefusalKind
 from symphony_doctor.safety.recovery import is_reporting, lagging_streams_of, losses
 from symphony_doctor.sources.node.directory import NodeDirectory
@@ -161,7 +161,7 @@ def test_a_failed_command_is_reported_with_its_last_lines(tmp_path: Path) -> Non
 
 def test_a_stalled_replica_gets_a_new_leader_once(tmp_path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Its server names it in the health check. The stalled node is not a successor."""
-    monkeypatch.setattr("symphony_doctor.changes.restarter._STALL_SECONDS", -1.0)
+    monkeypatch.setattr("symphony_doctor.changes.session.restarter._STALL_SECONDS", -1.0)
     problem = f"JetStream stream '{USER} > CACHE' is not current: group node unhealthy"
     stalled = changed(cache(1500, node2=300), "node2", health=Seen(Health(ok=False, problems=(problem,)), "HEALTHZ"))
     samples = [stalled, stalled, cache(1500)]
@@ -171,7 +171,7 @@ def test_a_stalled_replica_gets_a_new_leader_once(tmp_path, monkeypatch: pytest.
         moves.extend(leads)
         return LeaderMoveCounts(moved=len(leads))
 
-    monkeypatch.setattr("symphony_doctor.changes.restarter.move_leaders", mover)
+    monkeypatch.setattr("symphony_doctor.changes.session.restarter.move_leaders", mover)
     session = FakeSession(tmp_path, look=lambda: (NO_FINDINGS, samples.pop(0)))
     assert run(Restarter(ConfirmedChange(session), AcceptedRisks()).recover("node2", (NO_FINDINGS, cache(1500))))
     assert moves == [LedGroup("node1", USER, ("node3",), "CACHE")]

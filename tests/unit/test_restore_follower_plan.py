@@ -8,14 +8,14 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.backup.restore.follower_plan import whole_plan
-from symphony_doctor.backup.restore.history import RestoreHistory
-from symphony_doctor.backup.restore.origins import OriginIndex
-from symphony_doctor.backup.restore.plan import RestoreAction, RestorePlan, RestoreSelection, RestoreSituation
-from symphony_doctor.backup.restore.sources import with_equivalent_filters
-from symphony_doctor.changes.session import ClusterChanged
+from symphony_doctor.changes.backup.restore.follower_plan import whole_plan
+from symphony_doctor.changes.backup.restore.history import RestoreHistory
+from symphony_doctor.changes.backup.restore.origins import OriginIndex
+from symphony_doctor.changes.backup.restore.plan import RestoreAction, RestorePlan, RestoreSelection, RestoreSituation
+from symphony_doctor.changes.backup.restore.sources import with_equivalent_filters
+from symphony_doctor.changes.jetstream.server_reports import ConsumerRecord, StreamRecord
+from symphony_doctor.changes.session.session import ClusterChanged
 from symphony_doctor.formats.backup_manifest import BackupManifest, SavedAccount
-from symphony_doctor.jetstream.server_reports import ConsumerRecord, StreamRecord
 from symphony_doctor.testing import USER, healthy
 from symphony_doctor.testing.parts import SYMPHONY
 from symphony_doctor.workflows.backup.restore import _require_within_confirmed

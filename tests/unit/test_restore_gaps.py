@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.backup.restore.gaps import lacks_messages, with_other_copies
-from symphony_doctor.backup.restore.history import RestoreHistory
-from symphony_doctor.backup.restore.plan import (
+from symphony_doctor.changes.backup.restore.gaps import lacks_messages, with_other_copies
+from symphony_doctor.changes.backup.restore.history import RestoreHistory
+from symphony_doctor.changes.backup.restore.plan import (
     RECREATED,
     RestoreAction,
     RestorePlan,
@@ -19,9 +19,9 @@ from symphony_doctor.backup.restore.plan import (
     RestoreSituation,
     make_plan,
 )
-from symphony_doctor.backup.restore.text import plan_lines, rewrite_command
+from symphony_doctor.changes.backup.restore.text import plan_lines, rewrite_command
+from symphony_doctor.changes.jetstream.server_reports import ConsumerRecord, StreamRecord
 from symphony_doctor.formats.backup_manifest import Omission, SavedAccount, SavedConsumer, SavedStream
-from symphony_doctor.jetstream.server_reports import ConsumerRecord, StreamRecord
 from symphony_doctor.model.policy import SYSTEM_BUCKETS
 from symphony_doctor.sources.backups import Backup, open_backup
 from symphony_doctor.testing import healthy

@@ -7,13 +7,13 @@ from typing import Any
 
 import pytest
 
-from symphony_doctor.backup.restore.capacity import fit_streams
-from symphony_doctor.backup.restore.nodes import target_path
-from symphony_doctor.backup.restore.origins import OriginIndex, in_waves
-from symphony_doctor.backup.restore.plan import RestoreSelection, select
-from symphony_doctor.errors import UsageError
+from symphony_doctor.changes.backup.restore.capacity import fit_streams
+from symphony_doctor.changes.backup.restore.nodes import target_path
+from symphony_doctor.changes.backup.restore.origins import OriginIndex, in_waves
+from symphony_doctor.changes.backup.restore.plan import RestoreSelection, select
+from symphony_doctor.changes.jetstream.closing import for_replacement, for_restore, is_replacing, reopened, restoring
+from symphony_doctor.common.errors import UsageError
 from symphony_doctor.formats.backup_manifest import BackupManifest, SavedAccount, SavedConsumer, SavedNode, SavedStream
-from symphony_doctor.jetstream.closing import for_replacement, for_restore, is_replacing, reopened, restoring
 from symphony_doctor.model.identity import Tier
 from symphony_doctor.safety.room import AccountRoom, NodeRoom, Room, Space
 

@@ -7,8 +7,8 @@ from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 
-from symphony_doctor.backup.restore import follower_run as restore_following
-from symphony_doctor.backup.restore.origins import OriginIndex
+from symphony_doctor.changes.backup.restore import follower_run as restore_following
+from symphony_doctor.changes.backup.restore.origins import OriginIndex
 from tests.support.made_backups import saved_stream
 
 

@@ -6,14 +6,14 @@ import re
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.changes.runner.checklist import Checklist
-from symphony_doctor.changes.runner.record import PlanJob, open_record
-from symphony_doctor.changes.runner.runner import PlanFailed, Runner, ServiceLost
-from symphony_doctor.changes.runner.step import ChangeStep, ChecklistLine, RollbackLine
-from symphony_doctor.changes.session import ConfirmedChange
+from symphony_doctor.changes.nodes.shell import NodeShell
+from symphony_doctor.changes.session.runner.checklist import Checklist
+from symphony_doctor.changes.session.runner.record import PlanJob, open_record
+from symphony_doctor.changes.session.runner.runner import PlanFailed, Runner, ServiceLost
+from symphony_doctor.changes.session.runner.step import ChangeStep, ChecklistLine, RollbackLine
+from symphony_doctor.changes.session.session import ConfirmedChange
 from symphony_doctor.model.action import RepairFailed
 from symphony_doctor.model.evidence import Missing, Reason
-from symphony_doctor.operations.shell import NodeShell
 from symphony_doctor.safety.client_service import failed_nodes, lost_writes
 from symphony_doctor.safety.gate import AcceptedRisks, Gate, GateRefusal, RefusalKind
 from symphony_doctor.sources.node.directory import NodeDirectory

@@ -10,9 +10,10 @@ from itertools import count
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.backup import restore_problems
-from symphony_doctor.backup.shortfall import has_expired, require_messages
-from symphony_doctor.backup.stream_copy import write_file
+from symphony_doctor.changes.backup import restore_problems
+from symphony_doctor.changes.backup.shortfall import has_expired, require_messages
+from symphony_doctor.changes.backup.stream_copy import write_file
+from symphony_doctor.changes.jetstream.errors import RequestFailed
 from symphony_doctor.formats.backup_manifest import BackupManifest, SavedConsumer, SavedStream
 from symphony_doctor.formats.nats.api_responses import StreamContents, StreamInfo
 from symphony_doctor.formats.nats.stream_archive import (
@@ -25,7 +26,6 @@ from symphony_doctor.formats.nats.stream_archive import (
     ArchiveEntry,
     chunks_of,
 )
-from symphony_doctor.jetstream.errors import RequestFailed
 from symphony_doctor.safety.room import Room
 from symphony_doctor.sources.backups import Backup
 

@@ -29,7 +29,7 @@ def _syntax(*folders: str) -> list[ast.AST]:
 
 
 def test_no_option_is_declared_twice() -> None:
-    calls = (each for each in _syntax("cli", "commands") if isinstance(each, ast.Call))
+    calls = (each for each in _syntax("cli", "cli/commands") if isinstance(each, ast.Call))
     options = (each for each in calls if ast.unparse(each.func) in {"Option", "click.option", "click.Option"})
     words = (
         it.value for each in options for part in each.args for it in ast.walk(part) if isinstance(it, ast.Constant)

@@ -5,8 +5,8 @@ from __future__ import annotations
 from functools import cache
 
 from symphony_doctor.api import Check
-from symphony_doctor.engine.load import load
-from symphony_doctor.engine.providers import installed_providers
+from symphony_doctor.diagnosis.engine.load import load
+from symphony_doctor.diagnosis.engine.providers import installed_providers
 from tests.support.tools import ROOT, tool
 
 

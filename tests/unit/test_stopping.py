@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from symphony_doctor.model.cluster import ONE_SAMPLE, Cluster
 from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.server import Running
-from symphony_doctor.reports.stopping import stopping_document, stopping_lines
+from symphony_doctor.output.reports.stopping import stopping_document, stopping_lines
 from symphony_doctor.safety.prediction import Danger
 from symphony_doctor.safety.stopping import stopping
 from symphony_doctor.testing import changed as changed_node

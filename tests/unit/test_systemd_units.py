@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from symphony_doctor.commands.run import command
+from symphony_doctor.cli.commands.run import command
 
 ANALYZE = shutil.which("systemd-analyze")
 UNITS = Path(__file__).parents[2] / "docs" / "systemd"

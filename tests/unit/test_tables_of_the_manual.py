@@ -10,19 +10,20 @@ from collections.abc import Iterator
 import click
 import pytest
 
-from symphony_doctor import api, errors
+from symphony_doctor import api
 from symphony_doctor.cli import exit_status
 from symphony_doctor.cli.main import cli
+from symphony_doctor.common import errors
+from symphony_doctor.diagnosis.why import report as why_report
+from symphony_doctor.diagnosis.why.answer import LINKS
 from symphony_doctor.model.claims import ClaimKind
 from symphony_doctor.model.finding import Remedy
 from symphony_doctor.model.plan import Permit, StepVerdict
 from symphony_doctor.model.server_versions import TESTED_SERIES
 from symphony_doctor.model.steps import RemedyStep
 from symphony_doctor.model.timeline import OutageScope
-from symphony_doctor.reports import FORMATS, prometheus, removal, stopping
-from symphony_doctor.reports.nagios import PluginStatus
-from symphony_doctor.why import report as why_report
-from symphony_doctor.why.answer import LINKS
+from symphony_doctor.output.reports import FORMATS, prometheus, removal, stopping
+from symphony_doctor.output.reports.nagios import PluginStatus
 from symphony_doctor.workflows import restart
 from tests.support.documented import ROOT, USER_PAGES
 

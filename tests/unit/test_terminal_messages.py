@@ -7,11 +7,11 @@ import sys
 import pyte
 import pytest
 
-from symphony_doctor.changes.dialogue import Dialogue
+from symphony_doctor.changes.session.dialogue import Dialogue
+from symphony_doctor.formats.secrets.redaction import Secrets
 from symphony_doctor.model.command import doctor_line
 from symphony_doctor.model.offers import Launcher, launched_by
-from symphony_doctor.secrets.redaction import Secrets
-from symphony_doctor.terminal.prose import wrapped_for, wrapped_prose
+from symphony_doctor.output.terminal.prose import wrapped_for, wrapped_prose
 from tests.support.virtual_time import run
 
 PROSE = "The repair has stopped, because a node did not return after its restart in time. " * 2

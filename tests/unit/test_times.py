@@ -16,8 +16,8 @@ from msgspec.structs import replace
 
 from symphony_doctor.cli.time_options import join_pasted_times
 from symphony_doctor.formats.times import TimeError, read_duration, read_time
-from symphony_doctor.reports import FORMATS
-from symphony_doctor.reports._words import ago, duration
+from symphony_doctor.output.reports import FORMATS
+from symphony_doctor.output.reports._words import ago, duration
 from tests.support.made_backups import saved_stream, write_backup
 from tests.support.program import call
 from tests.surface import RELEASED, report_of

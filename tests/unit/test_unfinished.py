@@ -15,11 +15,12 @@ import jsonschema
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.changes.journal import Journal
-from symphony_doctor.changes.restarter import RestartFailed
-from symphony_doctor.changes.runner.record import RESUMABLE_SECONDS
-from symphony_doctor.changes.unfinished_work import PlannedWork, WorkFile, abandoned_work, identity_of
-from symphony_doctor.errors import LockedError
+from symphony_doctor.changes.nodes.shell import NodeShell
+from symphony_doctor.changes.session.journal import Journal
+from symphony_doctor.changes.session.restarter import RestartFailed
+from symphony_doctor.changes.session.runner.record import RESUMABLE_SECONDS
+from symphony_doctor.changes.session.unfinished_work import PlannedWork, WorkFile, abandoned_work, identity_of
+from symphony_doctor.common.errors import LockedError
 from symphony_doctor.model.action import PROCEDURE
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import NOT_ASKED, Seen
@@ -27,9 +28,8 @@ from symphony_doctor.model.finding import Finding, Remedy, Severity, Subject
 from symphony_doctor.model.jetstream import Store
 from symphony_doctor.model.report import CheckResult, CheckStatus, Report, ReportedFinding
 from symphony_doctor.model.steps import Start
-from symphony_doctor.operations.shell import NodeShell
-from symphony_doctor.reports import FORMATS
-from symphony_doctor.reports.json_v1 import schema, to_json
+from symphony_doctor.output.reports import FORMATS
+from symphony_doctor.output.reports.json_v1 import schema, to_json
 from symphony_doctor.safety.gate import AcceptedRisks
 from symphony_doctor.safety.recovery import server_id
 from symphony_doctor.sources.node.directory import NodeDirectory
@@ -102,8 +102,8 @@ def test_a_repair_continues_with_the_restore_points_that_it_has_left(tmp_path: P
 def test_work_is_abandoned_only_when_its_process_is_killed(tmp_path: Path) -> None:
     program = """
 import pathlib, sys
-from symphony_doctor.changes.journal import Journal
-from symphony_doctor.changes.unfinished_work import Work, WorkFile
+from symphony_doctor.changes.session.journal import Journal
+from symphony_doctor.changes.session.unfinished_work import Work, WorkFile
 with WorkFile(Journal(pathlib.Path(sys.argv[1]), lambda _: ()), print) as file:
     file.write(Work(command="fix", identity="A", at=1.0))
     file.write(Work(command="fix", identity="A", at=2.0))

@@ -50,7 +50,7 @@ def test_a_renewed_authority_is_read_again(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("name", COMMANDS)
 def test_no_option_turns_that_off(name: str) -> None:
-    command = importlib.import_module(f"symphony_doctor.commands.{name.replace('-', '_')}").command
+    command = importlib.import_module(f"symphony_doctor.cli.commands.{name.replace('-', '_')}").command
     every = list(options(command))
     assert every or name == "completion"
     # `fix --verify STREAM` is about stored messages

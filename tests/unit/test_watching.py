@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from symphony_doctor.commands.run import watch_pause
+from symphony_doctor.cli.commands.run import watch_pause
 
 
 @pytest.mark.parametrize(

@@ -5,9 +5,9 @@ from itertools import chain
 
 import pytest
 
+from symphony_doctor.diagnosis.why.settings.model import OwnerKind, ValueUnit, format_setting_value
+from symphony_doctor.diagnosis.why.settings.table import FIELDS, kinds_that_cause
 from symphony_doctor.formats.nats.known_errors import exact_error, known_error
-from symphony_doctor.why.settings.model import OwnerKind, ValueUnit, format_setting_value
-from symphony_doctor.why.settings.table import FIELDS, kinds_that_cause
 from tests.measure.requests import fields as server_types
 
 ROWS = list(chain.from_iterable(FIELDS.values()))

@@ -6,19 +6,26 @@ from datetime import UTC, datetime
 import pytest
 from msgspec.structs import replace
 
+from symphony_doctor.diagnosis.why.complaint import Complaint
+from symphony_doctor.diagnosis.why.context import RequestContext
+from symphony_doctor.diagnosis.why.entry_link import key_link
+from symphony_doctor.diagnosis.why.full_stream import filling_of
+from symphony_doctor.diagnosis.why.responder import TraceEvent, TraceReport, TraceServer, responder_in
+from symphony_doctor.diagnosis.why.responses import LiveEvidence
+from symphony_doctor.diagnosis.why.stored import (
+    BucketEntry,
+    Contents,
+    InfoConfig,
+    InfoState,
+    Revision,
+    StreamInfoWithSubjects,
+)
+from symphony_doctor.diagnosis.why.stream_reader import ttl_seconds
 from symphony_doctor.formats.nats.known_errors import KnownError
 from symphony_doctor.model.evidence import NOT_ASKED, Seen
 from symphony_doctor.model.timing import NANOSECONDS
 from symphony_doctor.testing.healthy import healthy
 from symphony_doctor.testing.parts import stream_state
-from symphony_doctor.why.complaint import Complaint
-from symphony_doctor.why.context import RequestContext
-from symphony_doctor.why.entry_link import key_link
-from symphony_doctor.why.full_stream import filling_of
-from symphony_doctor.why.responder import TraceEvent, TraceReport, TraceServer, responder_in
-from symphony_doctor.why.responses import LiveEvidence
-from symphony_doctor.why.stored import BucketEntry, Contents, InfoConfig, InfoState, Revision, StreamInfoWithSubjects
-from symphony_doctor.why.stream_reader import ttl_seconds
 from tests.support.program import doctor
 
 

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from symphony_doctor import api
-from symphony_doctor.engine import load, providers, run
+from symphony_doctor.diagnosis.engine import load, providers, run
 from symphony_doctor.testing import installed_checks
 from tests.support.how_to import Documented
 from tests.support.program import call

@@ -9,9 +9,9 @@ from contextlib import suppress
 
 import nats.errors
 
+from symphony_doctor.changes.jetstream.client import JetStreamClient
+from symphony_doctor.changes.jetstream.errors import RequestFailed
 from symphony_doctor.formats.nats import jwt_make
-from symphony_doctor.jetstream.client import JetStreamClient
-from symphony_doctor.jetstream.errors import RequestFailed
 from symphony_doctor.lab import control
 
 STREAM = "S"

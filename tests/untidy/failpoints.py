@@ -37,10 +37,10 @@ class Failpoints:
             os.kill(os.getpid(), signal.SIGKILL)
 
     def install(self):
-        from symphony_doctor.changes import journal
-        from symphony_doctor.changes.runner.runner import Runner
-        from symphony_doctor.join.context import JoinContext
-        from symphony_doctor.repairs.actions import procedure
+        from symphony_doctor.changes.join.context import JoinContext
+        from symphony_doctor.changes.repairs.actions import procedure
+        from symphony_doctor.changes.session import journal
+        from symphony_doctor.changes.session.runner.runner import Runner
 
         run_step = Runner._run_step
         apply = Runner._apply
@@ -89,9 +89,9 @@ class Failpoints:
 
 def _fail_to_replace(suffix):
     """Let the edit of some files fail, as on a disk that is full."""
-    from symphony_doctor.operations import files
-    from symphony_doctor.operations.shell import NodeFailed
-    from symphony_doctor.scripts import UNCHANGED_STATUS
+    from symphony_doctor.changes.nodes import files
+    from symphony_doctor.changes.nodes.shell import NodeFailed
+    from symphony_doctor.remedies.scripts import UNCHANGED_STATUS
 
     replace = files.replace
 

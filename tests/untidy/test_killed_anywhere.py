@@ -20,7 +20,7 @@ from pathlib import Path
 import pytest
 
 import symphony_doctor
-from symphony_doctor.changes.runner.step import ChangeStep
+from symphony_doctor.changes.session.runner.step import ChangeStep
 from symphony_doctor.lab.faults.common import edit_nats_config
 from tests.plugins import draws
 from tests.support.program import lab_service

@@ -5,7 +5,7 @@ import signal
 
 import pytest
 
-from symphony_doctor.jetstream.resolvers import UPDATE
+from symphony_doctor.changes.jetstream.resolvers import UPDATE
 from tests.support.account_writer import dropping_keys
 from tests.support.backups import save_words
 from tests.support.program import PROGRAM

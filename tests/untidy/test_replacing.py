@@ -12,10 +12,10 @@ from contextlib import asynccontextmanager, suppress
 
 import pytest
 
+from symphony_doctor.changes.jetstream.client import JetStreamClient
+from symphony_doctor.changes.jetstream.errors import RequestFailed
+from symphony_doctor.changes.jetstream.trials import trial_name
 from symphony_doctor.formats.nats.stream_archive import Archive
-from symphony_doctor.jetstream.client import JetStreamClient
-from symphony_doctor.jetstream.errors import RequestFailed
-from symphony_doctor.jetstream.trials import trial_name
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.sources.backups import open_backup
 from tests.support.backups import promise_more, save_words

@@ -7,7 +7,7 @@ import json
 
 import pytest
 
-from symphony_doctor.jetstream.concurrency import for_each
+from symphony_doctor.changes.jetstream.concurrency import for_each
 from symphony_doctor.lab.cluster import Lab
 from tests.support.backups import promise_more, save_words
 from tests.support.program import PROGRAM

@@ -8,7 +8,7 @@ import signal
 
 import pytest
 
-from symphony_doctor.jetstream.closing import restoring
+from symphony_doctor.changes.jetstream.closing import restoring
 from symphony_doctor.lab.faults import common
 from tests.support.program import killing_service, lab_service
 from tests.support.servers import LAST_PATCHES, NEWEST, OLDEST, server_of

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from symphony_doctor.backup.digests import damaged_files
+from symphony_doctor.changes.backup.digests import damaged_files
 from symphony_doctor.formats.backup_manifest import BadBackupError
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.sources.backups import Backup, open_backup

@@ -15,8 +15,8 @@ from pathlib import Path
 
 import pytest
 
-from symphony_doctor.jetstream.client import JetStreamClient
-from symphony_doctor.join.record import FOLDER, Phase
+from symphony_doctor.changes.jetstream.client import JetStreamClient
+from symphony_doctor.changes.join.record import FOLDER, Phase
 from symphony_doctor.lab import sample_data
 from tests.measure.joining.instance import wait_for_peers
 from tests.support.account_writer import dropping_keys

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from symphony_doctor.jetstream.client import JetStreamClient, until
-from symphony_doctor.jetstream.leadership import move_leader
+from symphony_doctor.changes.jetstream.client import JetStreamClient, until
+from symphony_doctor.changes.jetstream.leadership import move_leader
 from symphony_doctor.lab import control, sample_data
 from tests.support.program import crashing_service
 from tests.support.servers import BETWEEN, LAST_PATCHES, MIDDLE, NEWEST, OLDEST, series_of, server_of

@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from symphony_doctor.changes.unfinished_work import abandoned_work
+from symphony_doctor.changes.session.unfinished_work import abandoned_work
 from symphony_doctor.formats.nats import jwt
 from tests.support.program import PROGRAM, crashing_service, lab_service
 from tests.support.servers import LAST_PATCHES, MIDDLE, NEWEST, OLDEST, server_of

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from symphony_doctor.jetstream.client import JetStreamClient
-from symphony_doctor.jetstream.leadership import move_leader
+from symphony_doctor.changes.jetstream.client import JetStreamClient
+from symphony_doctor.changes.jetstream.leadership import move_leader
 from symphony_doctor.lab import buckets, layout
 from tests.support.diagnosing import Doctor
 from tests.support.program import PROGRAM, lab_service

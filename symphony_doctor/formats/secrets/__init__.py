@@ -1,1 +1,1 @@
-"""Detection of secrets, by the form of a value and by the name of its key."""
+"""Finds secrets in texts, masks them, and searches all output for those that were read."""

@@ -16,7 +16,7 @@ from pathlib import Path, PurePosixPath
 from msgspec import Struct
 from msgspec.structs import replace
 
-from symphony_doctor.errors import InputError
+from symphony_doctor.common.errors import InputError
 from symphony_doctor.formats.position import FormatError
 from symphony_doctor.formats.services import compose_file
 from symphony_doctor.formats.services.compose_file import NAMES, OVERRIDES

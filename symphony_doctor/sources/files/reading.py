@@ -10,7 +10,7 @@ from itertools import islice
 from pathlib import Path
 from typing import Final
 
-from symphony_doctor.errors import InputError
+from symphony_doctor.common.errors import InputError
 from symphony_doctor.formats.encodings import as_utf8
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
 

@@ -10,10 +10,10 @@ import secrets
 from pathlib import Path, PurePosixPath
 from typing import Final
 
+from symphony_doctor.common.polling import poll
 from symphony_doctor.formats.services.kubernetes_objects import PodObject
 from symphony_doctor.model.evidence import Missing, Reason
 from symphony_doctor.model.kubernetes import READABLE_VOLUMES, Pod
-from symphony_doctor.polling import poll
 from symphony_doctor.sources.deadline import Deadline, run_in_thread
 from symphony_doctor.sources.kubernetes.discovery import Kubectl, container_of, get_pod
 from symphony_doctor.sources.remote.container_host import ContainerHost, pod_host

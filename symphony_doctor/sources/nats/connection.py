@@ -16,12 +16,12 @@ import nats.errors
 from msgspec.structs import replace
 from nats.aio.msg import Msg
 
+from symphony_doctor.common.polling import now
 from symphony_doctor.formats.nats.permissions import Permissions, Subjects
 from symphony_doctor.formats.position import NOT_JSON
 from symphony_doctor.model.evidence import Evidence, EvidenceState, Missing, Reason, Seen
 from symphony_doctor.model.server import Greeting
 from symphony_doctor.model.server_versions import SYSTEM_RAFTZ
-from symphony_doctor.polling import now
 from symphony_doctor.sources.deadline import Deadline, connection_failure
 from symphony_doctor.sources.nats.client import DoctorClient, ignore_error
 from symphony_doctor.sources.nats.credentials import Credentials, nkey_seed, sign_in

@@ -16,7 +16,7 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
-from symphony_doctor.errors import InputError
+from symphony_doctor.common.errors import InputError
 from symphony_doctor.formats.position import NOT_JSON
 from symphony_doctor.model.command import shell_line
 from symphony_doctor.model.evidence import Missing, Seen

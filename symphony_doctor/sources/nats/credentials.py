@@ -15,7 +15,7 @@ from pathlib import Path
 from msgspec import Struct, field
 from msgspec.structs import replace
 
-from symphony_doctor.errors import InputError
+from symphony_doctor.common.errors import InputError
 from symphony_doctor.formats.encodings import wide_encoding
 from symphony_doctor.formats.nats import jwt, nkey
 from symphony_doctor.formats.nats.permissions import Permissions

@@ -12,13 +12,13 @@ from typing import Any, NamedTuple, Protocol, TypeVar
 
 from msgspec.structs import replace
 
+from symphony_doctor.common.polling import poll
 from symphony_doctor.formats.secrets.find import mask
 from symphony_doctor.model import timing
 from symphony_doctor.model.closed_connections import ClientConnection
 from symphony_doctor.model.evidence import NOT_ASKED, Evidence, Missing, Reason, Seen
 from symphony_doctor.model.jetstream import Consumer, JetStream, MetaGroup, Responder
 from symphony_doctor.model.server import ClientLoad, Health, LostClient, RaftLog, Route, Server
-from symphony_doctor.polling import poll
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.files.partial_read import why_partly_read
 from symphony_doctor.sources.nats import closed, jsz, responders

@@ -9,7 +9,7 @@ import socket
 from collections import deque
 from typing import Final
 
-from symphony_doctor.errors import NotForwardedError
+from symphony_doctor.common.errors import NotForwardedError
 from symphony_doctor.sources.remote.container_host import harmless_line
 
 # the messages of channels.c, from OpenSSH 7.4 on

@@ -7,7 +7,7 @@ import time
 from collections.abc import Mapping
 from typing import Final
 
-from symphony_doctor.errors import NotForwardedError
+from symphony_doctor.common.errors import NotForwardedError
 from symphony_doctor.sources.remote.control_master import ControlMaster
 from symphony_doctor.sources.remote.control_socket import ForwardedConnection, request_forwarding
 from symphony_doctor.sources.remote.host import SshHost

@@ -23,7 +23,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from symphony_doctor.errors import NotForwardedError
+from symphony_doctor.common.errors import NotForwardedError
 from symphony_doctor.model.listeners import LOOPBACK_HOSTS
 from symphony_doctor.sources.remote.host import SshHost
 from symphony_doctor.sources.remote.tunnel import Tunnel

@@ -10,27 +10,41 @@ from secrets import token_hex
 
 from msgspec import DecodeError, Struct, field
 
-from symphony_doctor.backup.keys import text as key_text
-from symphony_doctor.backup.keys.comparison import MISSING, BucketComparison
-from symphony_doctor.backup.keys.writing import ACTION, KeyWriter, WholeBucketOnly, require_single_writes, undo_file
-from symphony_doctor.backup.restore.origins import OriginIndex
-from symphony_doctor.backup.restore.plan import RestoreSelection, account_names, require_same_installation
-from symphony_doctor.backup.restore.run import LOGIN_LASTS
-from symphony_doctor.backup.restore.text import rewrite_command
-from symphony_doctor.backup.saved_gaps import find_gaps, gap_warning
-from symphony_doctor.changes.journal import BEGAN, DONE, FAILED, UNDONE, JournalEntry, StepJournal, last_entry_by_step
-from symphony_doctor.changes.session import ChangeSession
-from symphony_doctor.changes.temporary_keys import AccountClients, RenewableLogin
-from symphony_doctor.console.output import write_json
-from symphony_doctor.errors import InputError, UsageError
+from symphony_doctor.changes.backup.keys import text as key_text
+from symphony_doctor.changes.backup.keys.comparison import MISSING, BucketComparison
+from symphony_doctor.changes.backup.keys.writing import (
+    ACTION,
+    KeyWriter,
+    WholeBucketOnly,
+    require_single_writes,
+    undo_file,
+)
+from symphony_doctor.changes.backup.restore.origins import OriginIndex
+from symphony_doctor.changes.backup.restore.plan import RestoreSelection, account_names, require_same_installation
+from symphony_doctor.changes.backup.restore.run import LOGIN_LASTS
+from symphony_doctor.changes.backup.restore.text import rewrite_command
+from symphony_doctor.changes.backup.saved_gaps import find_gaps, gap_warning
+from symphony_doctor.changes.jetstream.errors import FAILURES, Code, RequestFailed
+from symphony_doctor.changes.session.journal import (
+    BEGAN,
+    DONE,
+    FAILED,
+    UNDONE,
+    JournalEntry,
+    StepJournal,
+    last_entry_by_step,
+)
+from symphony_doctor.changes.session.session import ChangeSession
+from symphony_doctor.changes.session.temporary_keys import AccountClients, RenewableLogin
+from symphony_doctor.common.errors import InputError, UsageError
 from symphony_doctor.formats.backup_manifest import SavedFile, SavedStream
 from symphony_doctor.formats.nats.buckets import Bucket
 from symphony_doctor.formats.nats.jwt_change import claims_of
-from symphony_doctor.jetstream.errors import FAILURES, Code, RequestFailed
 from symphony_doctor.model.action import Access, RepairFailed, RepairRefused
 from symphony_doctor.model.command import shell_line
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.server_versions import MIRROR_CHECKS_REVISIONS
+from symphony_doctor.output.terminal.output import write_json
 from symphony_doctor.sources.backups import Backup, has_lost_messages_since, other_backups
 from symphony_doctor.workflows.access_step import (
     accounts_needing_keys,

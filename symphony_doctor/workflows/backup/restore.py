@@ -11,17 +11,23 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from symphony_doctor.backup.digests import damaged_files
-from symphony_doctor.backup.identity import decrypt_identity
-from symphony_doctor.backup.keys.comparison import MISSING, BucketComparison
-from symphony_doctor.backup.restore import history as restore_history
-from symphony_doctor.backup.restore.clients import client_notes, read_imports
-from symphony_doctor.backup.restore.follower_plan import whole_plan
-from symphony_doctor.backup.restore.gaps import lacks_messages, with_other_copies
-from symphony_doctor.backup.restore.history import Recorder, RestoreHistory
-from symphony_doctor.backup.restore.nodes import FileDecision, TargetFileState, plan_files, saved_node, write_files
-from symphony_doctor.backup.restore.origins import Key
-from symphony_doctor.backup.restore.plan import (
+from symphony_doctor.changes.backup.digests import damaged_files
+from symphony_doctor.changes.backup.identity import decrypt_identity
+from symphony_doctor.changes.backup.keys.comparison import MISSING, BucketComparison
+from symphony_doctor.changes.backup.restore import history as restore_history
+from symphony_doctor.changes.backup.restore.clients import client_notes, read_imports
+from symphony_doctor.changes.backup.restore.follower_plan import whole_plan
+from symphony_doctor.changes.backup.restore.gaps import lacks_messages, with_other_copies
+from symphony_doctor.changes.backup.restore.history import Recorder, RestoreHistory
+from symphony_doctor.changes.backup.restore.nodes import (
+    FileDecision,
+    TargetFileState,
+    plan_files,
+    saved_node,
+    write_files,
+)
+from symphony_doctor.changes.backup.restore.origins import Key
+from symphony_doctor.changes.backup.restore.plan import (
     RECREATED,
     RestoreAction,
     RestorePlan,
@@ -32,23 +38,24 @@ from symphony_doctor.backup.restore.plan import (
     select,
     with_pushed,
 )
-from symphony_doctor.backup.restore.result import RestoreResult
-from symphony_doctor.backup.restore.run import LOGIN_LASTS, RestoreExecution, upload_size
-from symphony_doctor.backup.restore.text import document, plan_lines, result_lines, rewrite_command
-from symphony_doctor.backup.saved_gaps import find_gaps
-from symphony_doctor.changes.access import endpoints_of
-from symphony_doctor.changes.dialogue import Dialogue
-from symphony_doctor.changes.repair_access import system_user
-from symphony_doctor.changes.session import ChangeSession, ClusterChanged, Declined
-from symphony_doctor.console.output import write_json
-from symphony_doctor.errors import InputError, UsageError
+from symphony_doctor.changes.backup.restore.result import RestoreResult
+from symphony_doctor.changes.backup.restore.run import LOGIN_LASTS, RestoreExecution, upload_size
+from symphony_doctor.changes.backup.restore.text import document, plan_lines, result_lines, rewrite_command
+from symphony_doctor.changes.backup.saved_gaps import find_gaps
+from symphony_doctor.changes.jetstream.client import JetStreamClient
+from symphony_doctor.changes.jetstream.errors import FAILURES, RequestFailed
+from symphony_doctor.changes.jetstream.login import connect
+from symphony_doctor.changes.jetstream.server_reports import read_all_streams, read_state
+from symphony_doctor.changes.nodes.shell import NodeShell
+from symphony_doctor.changes.session.access import endpoints_of
+from symphony_doctor.changes.session.dialogue import Dialogue
+from symphony_doctor.changes.session.repair_access import system_user
+from symphony_doctor.changes.session.session import ChangeSession, ClusterChanged, Declined
+from symphony_doctor.common.errors import InputError, UsageError
+from symphony_doctor.common.polling import poll
 from symphony_doctor.formats.backup_manifest import WHOLE_NAME, BadBackupError, SavedAccount, SavedFile, SavedStream
 from symphony_doctor.formats.nats.jwt import Jwt, JwtError, decode
 from symphony_doctor.formats.printable import one_line
-from symphony_doctor.jetstream.client import JetStreamClient
-from symphony_doctor.jetstream.errors import FAILURES, RequestFailed
-from symphony_doctor.jetstream.login import connect
-from symphony_doctor.jetstream.server_reports import read_all_streams, read_state
 from symphony_doctor.model import timing
 from symphony_doctor.model.action import Access, RepairRefused
 from symphony_doctor.model.cluster import Cluster
@@ -56,9 +63,8 @@ from symphony_doctor.model.command import confirmation, doctor_command, shell_li
 from symphony_doctor.model.keys import has_seed, trusted_signers
 from symphony_doctor.model.sizes import format_size
 from symphony_doctor.model.words import plural
-from symphony_doctor.operations.shell import NodeShell
-from symphony_doctor.polling import poll
-from symphony_doctor.reports.stream_progress import StreamWorkProgress
+from symphony_doctor.output.reports.stream_progress import StreamWorkProgress
+from symphony_doctor.output.terminal.output import write_json
 from symphony_doctor.safety.stopping import deleted_accounts
 from symphony_doctor.sources.backups import Backup, other_backups
 from symphony_doctor.workflows.access_step import (

@@ -18,11 +18,11 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from symphony_doctor.backup.restore.follower_plan import whole_plan
-from symphony_doctor.backup.restore.gaps import lacks_messages
-from symphony_doctor.backup.restore.history import Recorder
-from symphony_doctor.backup.restore.origins import Key
-from symphony_doctor.backup.restore.plan import (
+from symphony_doctor.changes.backup.restore.follower_plan import whole_plan
+from symphony_doctor.changes.backup.restore.gaps import lacks_messages
+from symphony_doctor.changes.backup.restore.history import Recorder
+from symphony_doctor.changes.backup.restore.origins import Key
+from symphony_doctor.changes.backup.restore.plan import (
     RestoreAction,
     RestorePlan,
     RestoreSelection,
@@ -31,18 +31,20 @@ from symphony_doctor.backup.restore.plan import (
     is_original,
     is_restored,
 )
-from symphony_doctor.backup.restore.result import RestoreResult
-from symphony_doctor.backup.restore.run import LOGIN_LASTS
-from symphony_doctor.backup.restore_points.export import StreamLocation, export_streams
-from symphony_doctor.backup.restore_points.presence import has_messages, has_reached
-from symphony_doctor.changes import journal as journals
-from symphony_doctor.changes.session import ChangeSession, ConfirmedChange
-from symphony_doctor.errors import NotDoneError
+from symphony_doctor.changes.backup.restore.result import RestoreResult
+from symphony_doctor.changes.backup.restore.run import LOGIN_LASTS
+from symphony_doctor.changes.backup.restore_points.export import StreamLocation, export_streams
+from symphony_doctor.changes.backup.restore_points.presence import has_messages, has_reached
+from symphony_doctor.changes.jetstream.closing import is_replacing, restoring
+from symphony_doctor.changes.jetstream.errors import FAILURES
+from symphony_doctor.changes.jetstream.server_reports import StreamRecord
+from symphony_doctor.changes.nodes import files, restore_points
+from symphony_doctor.changes.repairs.step_io import shells_with_points
+from symphony_doctor.changes.session import journal as journals
+from symphony_doctor.changes.session.session import ChangeSession, ConfirmedChange
+from symphony_doctor.common.errors import NotDoneError
 from symphony_doctor.formats.backup_manifest import BackupManifest, SavedAccount, SavedStream
 from symphony_doctor.formats.nats.s2 import S2Error
-from symphony_doctor.jetstream.closing import is_replacing, restoring
-from symphony_doctor.jetstream.errors import FAILURES
-from symphony_doctor.jetstream.server_reports import StreamRecord
 from symphony_doctor.model.action import Access
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import confirmation
@@ -52,8 +54,6 @@ from symphony_doctor.model.lookup import account_name, by_key
 from symphony_doctor.model.restore_points import SECOND_COPIES, KeptStream
 from symphony_doctor.model.steps import BackupLocation
 from symphony_doctor.model.words import first_few, plural
-from symphony_doctor.operations import files, restore_points
-from symphony_doctor.repairs.step_io import shells_with_points
 from symphony_doctor.safety.node_store import are_stored_streams_known, held_streams
 from symphony_doctor.sources.backups import Backup
 from symphony_doctor.workflows.backup.restore import (

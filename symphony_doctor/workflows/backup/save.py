@@ -16,34 +16,35 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from symphony_doctor import __version__
-from symphony_doctor.backup import folder as folders
-from symphony_doctor.backup.identity import Encryption, encrypt_identity
-from symphony_doctor.backup.node_files import NodeConfigFiles, read_node_files, save_node, server_limits
-from symphony_doctor.backup.restore_problems import add_restore_warnings
-from symphony_doctor.backup.retention.policy import (
+from symphony_doctor.changes.backup import folder as folders
+from symphony_doctor.changes.backup.identity import Encryption, encrypt_identity
+from symphony_doctor.changes.backup.node_files import NodeConfigFiles, read_node_files, save_node, server_limits
+from symphony_doctor.changes.backup.restore_problems import add_restore_warnings
+from symphony_doctor.changes.backup.retention.policy import (
     BackupRemoval,
     BackupRetention,
     plan_removal,
     remove_backups,
     settle_removal,
 )
-from symphony_doctor.backup.retention.text import removal_document, removal_plan_lines, removal_result_lines
-from symphony_doctor.backup.save.definitions import accounts_of_mirrors, definitions_of
-from symphony_doctor.backup.save.plan import SavePlan, plan_save, sees_all_streams, unchanged_accounts
-from symphony_doctor.backup.save.run import AccountSaver, NoSpaceError, StreamSaver, usable_space
-from symphony_doctor.backup.save.text import plan_document, plan_lines, saved_lines, summary, warning_lines
-from symphony_doctor.backup.stream_copy import make_directory, write_file
-from symphony_doctor.changes import journal as journals
-from symphony_doctor.changes import lasting_keys
-from symphony_doctor.changes.access import RepairAccess
-from symphony_doctor.changes.dialogue import APPLY
-from symphony_doctor.changes.session import ChangeSession, Declined
-from symphony_doctor.changes.system_access import lacks_system_account
-from symphony_doctor.changes.temporary_keys import TemporaryKeys
-from symphony_doctor.errors import DoctorError, NoEvidenceError, NotDoneError, UsageError
+from symphony_doctor.changes.backup.retention.text import removal_document, removal_plan_lines, removal_result_lines
+from symphony_doctor.changes.backup.save.definitions import accounts_of_mirrors, definitions_of
+from symphony_doctor.changes.backup.save.plan import SavePlan, plan_save, sees_all_streams, unchanged_accounts
+from symphony_doctor.changes.backup.save.run import AccountSaver, NoSpaceError, StreamSaver, usable_space
+from symphony_doctor.changes.backup.save.text import plan_document, plan_lines, saved_lines, summary, warning_lines
+from symphony_doctor.changes.backup.stream_copy import make_directory, write_file
+from symphony_doctor.changes.jetstream.errors import FAILURES
+from symphony_doctor.changes.jetstream.server_reports import StreamRecord, read_all_streams
+from symphony_doctor.changes.session import journal as journals
+from symphony_doctor.changes.session import lasting_keys
+from symphony_doctor.changes.session.access import RepairAccess
+from symphony_doctor.changes.session.dialogue import APPLY
+from symphony_doctor.changes.session.session import ChangeSession, Declined
+from symphony_doctor.changes.session.system_access import lacks_system_account
+from symphony_doctor.changes.session.temporary_keys import TemporaryKeys
+from symphony_doctor.common.errors import DoctorError, NoEvidenceError, NotDoneError, UsageError
 from symphony_doctor.formats.backup_manifest import MANIFEST, BackupManifest, SavedFile, SavedIdentity
-from symphony_doctor.jetstream.errors import FAILURES
-from symphony_doctor.jetstream.server_reports import StreamRecord, read_all_streams
+from symphony_doctor.formats.secrets.redaction import Secrets
 from symphony_doctor.model.action import RepairRefused
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import doctor_command, doctor_line
@@ -52,12 +53,11 @@ from symphony_doctor.model.keys import operators_of, system_account
 from symphony_doctor.model.offers import node_options
 from symphony_doctor.model.sizes import format_size
 from symphony_doctor.model.words import first_few, join_names, plural
-from symphony_doctor.reports.stream_progress import StreamWorkProgress
+from symphony_doctor.output.reports.stream_progress import StreamWorkProgress
+from symphony_doctor.output.terminal.prose import is_screen
 from symphony_doctor.safety.data_identity import DataIdentity
 from symphony_doctor.safety.room import Room
-from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.backups import Backup, reason_of
-from symphony_doctor.terminal.prose import is_screen
 from symphony_doctor.workflows.access_step import (
     accounts_needing_keys,
     get_system_account,

@@ -15,22 +15,23 @@ from typing import Any, Final
 from msgspec import Struct
 from msgspec.structs import asdict, replace
 
-from symphony_doctor.backup.restore.capacity import consumer_replicas, saved_replicas
-from symphony_doctor.backup.restore.origins import Key
-from symphony_doctor.backup.restore.plan import account_names, needs_new_server
-from symphony_doctor.backup.restore.stream import LoadedStream, Loader
-from symphony_doctor.backup.restore_problems import account_limits
-from symphony_doctor.backup.save.text import reasons_document
-from symphony_doctor.backup.saved_gaps import Gaps
-from symphony_doctor.errors import InputError
+from symphony_doctor.changes.backup.restore.capacity import consumer_replicas, saved_replicas
+from symphony_doctor.changes.backup.restore.origins import Key
+from symphony_doctor.changes.backup.restore.plan import account_names, needs_new_server
+from symphony_doctor.changes.backup.restore.stream import LoadedStream, Loader
+from symphony_doctor.changes.backup.restore_problems import account_limits
+from symphony_doctor.changes.backup.save.text import reasons_document
+from symphony_doctor.changes.backup.saved_gaps import Gaps
+from symphony_doctor.changes.jetstream.client import JetStreamClient
+from symphony_doctor.changes.jetstream.concurrency import for_each
+from symphony_doctor.changes.jetstream.connection import RESPONSE_TIMEOUT_SECONDS
+from symphony_doctor.changes.jetstream.errors import FAILURES
+from symphony_doctor.changes.jetstream.ledger import ACCOUNT_INFO, Ledger, Servers
+from symphony_doctor.changes.jetstream.login import LoginEndpoint, connect
+from symphony_doctor.common.errors import InputError
+from symphony_doctor.common.polling import poll
 from symphony_doctor.formats.backup_manifest import JETSTREAM_LIMITS, BackupManifest, SavedStream
 from symphony_doctor.formats.printable import one_line
-from symphony_doctor.jetstream.client import JetStreamClient
-from symphony_doctor.jetstream.concurrency import for_each
-from symphony_doctor.jetstream.connection import RESPONSE_TIMEOUT_SECONDS
-from symphony_doctor.jetstream.errors import FAILURES
-from symphony_doctor.jetstream.ledger import ACCOUNT_INFO, Ledger, Servers
-from symphony_doctor.jetstream.login import LoginEndpoint, connect
 from symphony_doctor.lab import processes
 from symphony_doctor.lab.errors import LabError
 from symphony_doctor.lab.ports import HOST, Reservation
@@ -38,7 +39,6 @@ from symphony_doctor.lab.server import find_server
 from symphony_doctor.model.action import RepairRefused
 from symphony_doctor.model.sizes import format_size
 from symphony_doctor.model.words import plural
-from symphony_doctor.polling import poll
 from symphony_doctor.safety.ledger import DifferenceKind, LedgerRecord
 from symphony_doctor.sources.backups import Backup
 from symphony_doctor.sources.nats.credentials import Credentials

@@ -12,12 +12,13 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from symphony_doctor.backup.restore.capacity import fit_streams
-from symphony_doctor.backup.restore_points.export import Export, StreamLocation, export_streams
-from symphony_doctor.changes.access import missing_credentials
-from symphony_doctor.changes.session import ChangeSession, ConfirmedChange
-from symphony_doctor.changes.system_access import KeyPlan, adding_key, lacks_system_account, plan_key
-from symphony_doctor.errors import DoctorError, NotDoneError
+from symphony_doctor.changes.backup.restore.capacity import fit_streams
+from symphony_doctor.changes.backup.restore_points.export import Export, StreamLocation, export_streams
+from symphony_doctor.changes.nodes import restore_points
+from symphony_doctor.changes.session.access import missing_credentials
+from symphony_doctor.changes.session.session import ChangeSession, ConfirmedChange
+from symphony_doctor.changes.session.system_access import KeyPlan, adding_key, lacks_system_account, plan_key
+from symphony_doctor.common.errors import DoctorError, NotDoneError
 from symphony_doctor.formats.nats.jwt import untimely
 from symphony_doctor.model.action import ActionIO, Refusal, RepairFailed, RepairRefused
 from symphony_doctor.model.cluster import Cluster, Node
@@ -29,7 +30,6 @@ from symphony_doctor.model.lookup import account_name, meta_leader, node_of
 from symphony_doctor.model.restore_points import KeptStream
 from symphony_doctor.model.steps import Goal
 from symphony_doctor.model.words import join_names
-from symphony_doctor.operations import restore_points
 from symphony_doctor.safety.node_store import StreamKey, are_stored_streams_known, held_streams
 from symphony_doctor.safety.prediction import Prediction
 from symphony_doctor.safety.room import NodeRoom, Room

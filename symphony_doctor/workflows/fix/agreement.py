@@ -7,7 +7,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from symphony_doctor.changes.dialogue import Dialogue
+from symphony_doctor.changes.session.dialogue import Dialogue
 from symphony_doctor.model.command import confirmation
 from symphony_doctor.model.finding import Risk
 from symphony_doctor.model.plan import PlannedRestart, PlannedStep, StepOutcome, StepVerdict

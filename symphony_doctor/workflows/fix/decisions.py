@@ -7,10 +7,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from symphony_doctor.changes.session import ChangeSession
+from symphony_doctor.changes.repairs.plan import is_choice, proposals
+from symphony_doctor.changes.session.session import ChangeSession
 from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.report import Report, ReportedFinding
-from symphony_doctor.repairs.plan import is_choice, proposals
 from symphony_doctor.workflows.fix.planner import WholePlan
 
 

@@ -8,17 +8,17 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from symphony_doctor.derivation.rebuilding import DerivedFile, derive_files
-from symphony_doctor.errors import DoctorError
+from symphony_doctor.changes.derivation.rebuilding import DerivedFile, derive_files
+from symphony_doctor.changes.nodes.shell import NodeFailed, NodeShell
+from symphony_doctor.changes.repairs.actions.procedure import steps_in
+from symphony_doctor.changes.repairs.dry_run import DryRun
+from symphony_doctor.changes.repairs.plan import refuse_step
+from symphony_doctor.common.errors import DoctorError
 from symphony_doctor.model.action import RepairRefused
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.offers import node_options
 from symphony_doctor.model.plan import PlannedStep, RefusedStep
 from symphony_doctor.model.steps import DeriveConfiguration
-from symphony_doctor.operations.shell import NodeFailed, NodeShell
-from symphony_doctor.repairs.actions.procedure import steps_in
-from symphony_doctor.repairs.dry_run import DryRun
-from symphony_doctor.repairs.plan import refuse_step
 from symphony_doctor.workflows.fix.planner import WholePlan
 
 _MAX_LINES: Final = 40

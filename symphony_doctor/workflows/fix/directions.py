@@ -7,10 +7,10 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from symphony_doctor.changes.repair_options import RepairOptions
-from symphony_doctor.engine.isolation import log_traceback
-from symphony_doctor.engine.load import load_actions
-from symphony_doctor.engine.providers import BUILT_IN_ACTIONS
+from symphony_doctor.changes.session.repair_options import RepairOptions
+from symphony_doctor.diagnosis.engine.isolation import log_traceback
+from symphony_doctor.diagnosis.engine.load import load_actions
+from symphony_doctor.diagnosis.engine.providers import BUILT_IN_ACTIONS
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.plan import Permit
 from symphony_doctor.model.report import Report, ReportedFinding

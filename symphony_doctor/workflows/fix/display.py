@@ -6,12 +6,12 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 
 from msgspec import Struct
 
-from symphony_doctor.changes.runner.checklist import Checklist
-from symphony_doctor.changes.runner.node_steps import key_steps
-from symphony_doctor.changes.runner.step import ChangeStep, ChecklistLine, StepKey
-from symphony_doctor.changes.session import ChangeSession
-from symphony_doctor.changes.system_access import FORESEEN_KEY
-from symphony_doctor.engine.gating import Gating
+from symphony_doctor.changes.session.runner.checklist import Checklist
+from symphony_doctor.changes.session.runner.node_steps import key_steps
+from symphony_doctor.changes.session.runner.step import ChangeStep, ChecklistLine, StepKey
+from symphony_doctor.changes.session.session import ChangeSession
+from symphony_doctor.changes.session.system_access import FORESEEN_KEY
+from symphony_doctor.diagnosis.engine.gating import Gating
 from symphony_doctor.legacy.commands import to_typed_steps
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Command
@@ -19,8 +19,8 @@ from symphony_doctor.model.plan import PlannedRestart, PlannedStep, RefusedStep,
 from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.model.steps import AnyStep, OkToStop, Wait
 from symphony_doctor.model.words import plural
-from symphony_doctor.reports._words import ascii_only
-from symphony_doctor.reports.plan import (
+from symphony_doctor.output.reports._words import ascii_only
+from symphony_doctor.output.reports.plan import (
     Render,
     afterwards_block,
     foreseen_lines,
@@ -32,9 +32,9 @@ from symphony_doctor.reports.plan import (
     step_lines,
     step_title,
 )
+from symphony_doctor.remedies.render import RemedyRenderer
 from symphony_doctor.safety.gate import RefusalKind
 from symphony_doctor.sources.request import Request
-from symphony_doctor.steps.render import RemedyRenderer
 from symphony_doctor.workflows.diagnose import surroundings_of
 from symphony_doctor.workflows.fix.planner import WholePlan
 from symphony_doctor.workflows.fix.restarts import foreseen_restart_key, restart_keys

@@ -7,23 +7,23 @@ from contextlib import suppress
 from itertools import pairwise, takewhile
 from typing import Final
 
-from symphony_doctor.changes.repair_access import repair_access_of
-from symphony_doctor.changes.repair_options import RepairOptions
-from symphony_doctor.derivation.node_files import plan_nodes, read_nodes
-from symphony_doctor.engine.isolation import log_traceback
-from symphony_doctor.engine.load import load_actions
-from symphony_doctor.engine.providers import BUILT_IN_ACTIONS
-from symphony_doctor.errors import DoctorError
-from symphony_doctor.join.certificates import copies_from_members
-from symphony_doctor.join.directories import require_own_directories, require_usable_directories
+from symphony_doctor.changes.derivation.node_files import plan_nodes, read_nodes
+from symphony_doctor.changes.join.certificates import copies_from_members
+from symphony_doctor.changes.join.directories import require_own_directories, require_usable_directories
+from symphony_doctor.changes.nodes.shell import NodeFailed
+from symphony_doctor.changes.repairs.dry_run import DryRun
+from symphony_doctor.changes.repairs.plan import proposals, repair_of
+from symphony_doctor.changes.session.repair_access import repair_access_of
+from symphony_doctor.changes.session.repair_options import RepairOptions
+from symphony_doctor.common.errors import DoctorError
+from symphony_doctor.diagnosis.engine.isolation import log_traceback
+from symphony_doctor.diagnosis.engine.load import load_actions
+from symphony_doctor.diagnosis.engine.providers import BUILT_IN_ACTIONS
 from symphony_doctor.model.action import ActionStep, RepairRefused
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.finding import Remedy
 from symphony_doctor.model.plan import RefusedStep
 from symphony_doctor.model.report import Report, ReportedFinding
-from symphony_doctor.operations.shell import NodeFailed
-from symphony_doctor.repairs.dry_run import DryRun
-from symphony_doctor.repairs.plan import proposals, repair_of
 from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.fix.restarts import restarts_for
 

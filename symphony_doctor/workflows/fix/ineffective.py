@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
+from symphony_doctor.changes.repairs.plan import first_remedy, proposals
 from symphony_doctor.model.action import PROCEDURE
 from symphony_doctor.model.finding import Remedy
 from symphony_doctor.model.plan import StepVerdict
 from symphony_doctor.model.report import Report, ReportedFinding
-from symphony_doctor.repairs.plan import first_remedy, proposals
 from symphony_doctor.workflows.fix.progress import Round
 from symphony_doctor.workflows.fix.restarts import restarts_for
 

@@ -8,11 +8,12 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from symphony_doctor.changes.repair_options import RepairOptions
-from symphony_doctor.engine.isolation import log_traceback
-from symphony_doctor.engine.load import load_actions
-from symphony_doctor.engine.providers import BUILT_IN_ACTIONS, BUILT_IN_ORIGIN
-from symphony_doctor.engine.waits import with_waits
+from symphony_doctor.changes.repairs.plan import is_choice
+from symphony_doctor.changes.session.repair_options import RepairOptions
+from symphony_doctor.diagnosis.engine.isolation import log_traceback
+from symphony_doctor.diagnosis.engine.load import load_actions
+from symphony_doctor.diagnosis.engine.providers import BUILT_IN_ACTIONS, BUILT_IN_ORIGIN
+from symphony_doctor.diagnosis.engine.waits import with_waits
 from symphony_doctor.model.action import PROCEDURE
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Command
@@ -22,7 +23,6 @@ from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.plan import Permit, PlannedRestart, RefusedStep
 from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.model.words import statements
-from symphony_doctor.repairs.plan import is_choice
 from symphony_doctor.sources.nats.credentials import by_account
 from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.fix.partial_edits import without_partial_edits

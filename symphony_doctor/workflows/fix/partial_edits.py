@@ -7,12 +7,12 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from symphony_doctor.changes.repairs.plan import first_remedy, refuse_step
 from symphony_doctor.model.action import Action
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.plan import PlannedStep, RefusedStep, RepairPlan, StepOutcome, StepVerdict
 from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.model.steps import Edit
-from symphony_doctor.repairs.plan import first_remedy, refuse_step
 
 _NOT_APPLIED: Final = frozenset({StepVerdict.REFUSED, StepVerdict.FAILED, StepVerdict.LEFT_OUT})
 

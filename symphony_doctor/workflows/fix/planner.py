@@ -12,11 +12,14 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from symphony_doctor.changes.access import RepairAccess
-from symphony_doctor.changes.repair_access import repair_access_of, shells_of
-from symphony_doctor.changes.repair_options import RepairOptions
-from symphony_doctor.changes.system_access import KeyPlan, lacks_system_account, plan_key
-from symphony_doctor.engine.gating import COMING_BACK
+from symphony_doctor.changes.nodes.shell import NodeShell
+from symphony_doctor.changes.repairs.actions.procedure import steps_in
+from symphony_doctor.changes.repairs.plan import first_remedy, make_plan, proposals, refuse_finding
+from symphony_doctor.changes.session.access import RepairAccess
+from symphony_doctor.changes.session.repair_access import repair_access_of, shells_of
+from symphony_doctor.changes.session.repair_options import RepairOptions
+from symphony_doctor.changes.session.system_access import KeyPlan, lacks_system_account, plan_key
+from symphony_doctor.diagnosis.engine.gating import COMING_BACK
 from symphony_doctor.model.action import Action, Refusal
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Operation
@@ -25,9 +28,6 @@ from symphony_doctor.model.keys import has_system_key, system_account
 from symphony_doctor.model.plan import Permit, PlannedRestart, PlannedStep, RefusedStep, RepairPlan
 from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.model.steps import ChangeOwner
-from symphony_doctor.operations.shell import NodeShell
-from symphony_doctor.repairs.actions.procedure import steps_in
-from symphony_doctor.repairs.plan import first_remedy, make_plan, proposals, refuse_finding
 from symphony_doctor.safety.gate import AcceptedRisks, Gate, RefusalKind
 from symphony_doctor.safety.rollouts import rollout_after_start
 from symphony_doctor.safety.scaled_down import dropped_pods

@@ -12,31 +12,29 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from symphony_doctor.changes.access import RepairAccess
-from symphony_doctor.changes.attempts import record_ineffective
-from symphony_doctor.changes.restarter import RestartFailed
-from symphony_doctor.changes.runner.checklist import Checklist
-from symphony_doctor.changes.runner.node_steps import key_steps
-from symphony_doctor.changes.runner.runner import PlanFailed, Runner
-from symphony_doctor.changes.runner.step import ChangeStep
-from symphony_doctor.changes.session import ChangeSession, ClusterChanged
-from symphony_doctor.changes.system_access import KeyPlan
-from symphony_doctor.engine.ineffective import attempt_key
-from symphony_doctor.engine.providers import Provider
-from symphony_doctor.errors import UsageError
+from symphony_doctor.changes.nodes.shell import NodeShell
+from symphony_doctor.changes.repairs.actions.procedure import can_be_undone
+from symphony_doctor.changes.repairs.executor import SETTLE_SECONDS
+from symphony_doctor.changes.repairs.plan import is_choice
+from symphony_doctor.changes.session.access import RepairAccess
+from symphony_doctor.changes.session.attempts import record_ineffective
+from symphony_doctor.changes.session.restarter import RestartFailed
+from symphony_doctor.changes.session.runner.checklist import Checklist
+from symphony_doctor.changes.session.runner.node_steps import key_steps
+from symphony_doctor.changes.session.runner.runner import PlanFailed, Runner
+from symphony_doctor.changes.session.runner.step import ChangeStep
+from symphony_doctor.changes.session.session import ChangeSession, ClusterChanged
+from symphony_doctor.changes.session.system_access import KeyPlan
+from symphony_doctor.common.errors import UsageError
+from symphony_doctor.diagnosis.engine.ineffective import attempt_key
+from symphony_doctor.diagnosis.engine.providers import Provider
 from symphony_doctor.model.check import Check
 from symphony_doctor.model.command import Operation, doctor_line
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.plan import Permit, RepairPlan, StepOutcome, StepVerdict
 from symphony_doctor.model.report import Report
-from symphony_doctor.operations.shell import NodeShell
-from symphony_doctor.repairs.actions.procedure import can_be_undone
-from symphony_doctor.repairs.executor import SETTLE_SECONDS
-from symphony_doctor.repairs.plan import is_choice
-from symphony_doctor.reports.plan import (
-    afterwards_text,
-)
-from symphony_doctor.reports.timeouts import timeout_lines
+from symphony_doctor.output.reports.plan import afterwards_text
+from symphony_doctor.output.reports.timeouts import timeout_lines
 from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.access_step import advice_without_ssh
 from symphony_doctor.workflows.begun_work import FixWork

@@ -6,9 +6,11 @@ import asyncio
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from typing import Final
 
-from symphony_doctor.changes.restarter import Restarter, RestartFailed
-from symphony_doctor.changes.runner.step import ChangeStep, ChecklistLine, StepKey
-from symphony_doctor.changes.session import ChangeSession, ConfirmedChange, GateRefused
+from symphony_doctor.changes.nodes.processes import resume
+from symphony_doctor.changes.repairs.plan import first_remedy
+from symphony_doctor.changes.session.restarter import Restarter, RestartFailed
+from symphony_doctor.changes.session.runner.step import ChangeStep, ChecklistLine, StepKey
+from symphony_doctor.changes.session.session import ChangeSession, ConfirmedChange, GateRefused
 from symphony_doctor.legacy.commands import to_typed_steps
 from symphony_doctor.legacy.unmarked_copies import unmarked_copy_warning
 from symphony_doctor.model import timing
@@ -22,14 +24,12 @@ from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.model.stateful_sets import pod_awaited_before
 from symphony_doctor.model.steps import AnyStep, OkToStop, Resume, Wait
 from symphony_doctor.model.words import join_names
-from symphony_doctor.operations.processes import resume
-from symphony_doctor.repairs.plan import first_remedy
-from symphony_doctor.reports._words import listing
-from symphony_doctor.reports.plan import restart_title
+from symphony_doctor.output.reports._words import listing
+from symphony_doctor.output.reports.plan import restart_title
+from symphony_doctor.remedies.containers import pod_of
 from symphony_doctor.safety.gate import AcceptedRisks, Gate
 from symphony_doctor.safety.lost_machines import has_lost_store, peers_to_start_first
 from symphony_doctor.safety.only_copies import OnlyCopy, lost_with
-from symphony_doctor.steps.containers import pod_of
 
 _WRONG_TEMPLATE: Final = "K8011"
 """Only a person can correct the template of a StatefulSet, and no start helps before that."""

@@ -7,7 +7,8 @@ from collections.abc import Mapping, Sequence
 from msgspec import Struct
 from msgspec.structs import replace
 
-from symphony_doctor.changes.session import ChangeSession
+from symphony_doctor.changes.repairs.executor import SETTLE_SECONDS
+from symphony_doctor.changes.session.session import ChangeSession
 from symphony_doctor.formats.printable import one_line
 from symphony_doctor.model.action import Action
 from symphony_doctor.model.check import Check
@@ -15,13 +16,9 @@ from symphony_doctor.model.command import Operation, shell_line
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.plan import Permit, StepVerdict
 from symphony_doctor.model.report import Report
-from symphony_doctor.repairs.executor import SETTLE_SECONDS
-from symphony_doctor.reports._next_steps import repair_step
-from symphony_doctor.reports.plan import (
-    manual_tasks_text,
-    next_text,
-)
-from symphony_doctor.reports.timeouts import timeout_text
+from symphony_doctor.output.reports._next_steps import repair_step
+from symphony_doctor.output.reports.plan import manual_tasks_text, next_text
+from symphony_doctor.output.reports.timeouts import timeout_text
 from symphony_doctor.safety.dropped_settings import dropped_settings
 from symphony_doctor.workflows.diagnose import for_this_reader, with_feasible_commands
 from symphony_doctor.workflows.fix.planner import with_permits

@@ -6,9 +6,9 @@ import asyncio
 from collections.abc import Callable, Mapping
 from pathlib import Path
 
-from symphony_doctor.backup.identity import decrypt_identity
-from symphony_doctor.derivation.nats_model import settings_of
-from symphony_doctor.errors import DoctorError, InputError, UsageError
+from symphony_doctor.changes.backup.identity import decrypt_identity
+from symphony_doctor.changes.derivation.nats_model import settings_of
+from symphony_doctor.common.errors import DoctorError, InputError, UsageError
 from symphony_doctor.formats import symphony_config
 from symphony_doctor.formats.backup_manifest import SavedIdentity
 from symphony_doctor.formats.position import FormatError

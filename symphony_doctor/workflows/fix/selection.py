@@ -6,16 +6,16 @@ from collections.abc import Iterable, Mapping
 
 from msgspec.structs import replace
 
-from symphony_doctor.changes.node_services import services_in
-from symphony_doctor.changes.session import ChangeSession
+from symphony_doctor.changes.repairs.plan import is_choice
+from symphony_doctor.changes.repairs.saved_report import limit_to_saved, read_saved
+from symphony_doctor.changes.session.node_services import services_in
+from symphony_doctor.changes.session.session import ChangeSession
 from symphony_doctor.model.action import Action
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.plan import Permit, RefusedStep
 from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.model.words import join_names
-from symphony_doctor.repairs.plan import is_choice
-from symphony_doctor.repairs.saved_report import limit_to_saved, read_saved
 from symphony_doctor.workflows.fix.planner import Planner, WholePlan, refuse_findings
 from symphony_doctor.workflows.fix.progress import RepairProgress
 from symphony_doctor.workflows.fix.restarts import restarts_for

@@ -5,20 +5,20 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 
-from symphony_doctor.changes.access import RepairAccess
-from symphony_doctor.changes.runner.step import ChangeStep, ChecklistLine, RollbackLine, Setback, StepKey
-from symphony_doctor.changes.server_resources import node_at
-from symphony_doctor.changes.session import ConfirmedChange
-from symphony_doctor.derivation.node_files import compose_files
-from symphony_doctor.engine.load import load_actions
-from symphony_doctor.engine.providers import BUILT_IN_ACTIONS, Provider
+from symphony_doctor.changes.derivation.node_files import compose_files
+from symphony_doctor.changes.repairs.batching import batches
+from symphony_doctor.changes.repairs.executor import Executor, UndoResult
+from symphony_doctor.changes.repairs.history import history
+from symphony_doctor.changes.session.access import RepairAccess
+from symphony_doctor.changes.session.runner.step import ChangeStep, ChecklistLine, RollbackLine, Setback, StepKey
+from symphony_doctor.changes.session.server_resources import node_at
+from symphony_doctor.changes.session.session import ConfirmedChange
+from symphony_doctor.diagnosis.engine.load import load_actions
+from symphony_doctor.diagnosis.engine.providers import BUILT_IN_ACTIONS, Provider
 from symphony_doctor.model.action import PROCEDURE, Action, RepairRefused
 from symphony_doctor.model.finding import Risk
 from symphony_doctor.model.plan import Permit, PlannedStep, RepairPlan, StepOutcome, StepVerdict
-from symphony_doctor.repairs.batching import batches
-from symphony_doctor.repairs.executor import Executor, UndoResult
-from symphony_doctor.repairs.history import history
-from symphony_doctor.reports._words import ascii_only
+from symphony_doctor.output.reports._words import ascii_only
 from symphony_doctor.workflows.fix.adoption import restore_for_fix
 from symphony_doctor.workflows.fix.partial_edits import edited_node, partial_edits
 from symphony_doctor.workflows.fix.planner import with_permits

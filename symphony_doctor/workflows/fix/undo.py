@@ -10,20 +10,11 @@ from typing import NamedTuple
 
 import click
 
-from symphony_doctor.backup.keys import writing as key_writing
-from symphony_doctor.changes import lasting_keys, system_key
-from symphony_doctor.changes.access import RepairAccess
-from symphony_doctor.changes.dialogue import Dialogue
-from symphony_doctor.changes.journal import JournalEntry
-from symphony_doctor.changes.session import ChangeSession
-from symphony_doctor.errors import NotDoneError, UsageError
-from symphony_doctor.model.action import PROCEDURE, Action, RepairFailed, RepairRefused, RepairUncertain
-from symphony_doctor.model.command import doctor_command
-from symphony_doctor.model.words import join_names
-from symphony_doctor.operations.shell import NodeFailed, shell_of
-from symphony_doctor.repairs.actions.procedure import left_stopped_by_undo
-from symphony_doctor.repairs.executor import UndoResult, step_of
-from symphony_doctor.repairs.history import (
+from symphony_doctor.changes.backup.keys import writing as key_writing
+from symphony_doctor.changes.nodes.shell import NodeFailed, shell_of
+from symphony_doctor.changes.repairs.actions.procedure import left_stopped_by_undo
+from symphony_doctor.changes.repairs.executor import UndoResult, step_of
+from symphony_doctor.changes.repairs.history import (
     JournaledStep,
     choose_steps_to_undo,
     folders_of,
@@ -31,6 +22,15 @@ from symphony_doctor.repairs.history import (
     plan_of,
     remote_folders_of,
 )
+from symphony_doctor.changes.session import lasting_keys, system_key
+from symphony_doctor.changes.session.access import RepairAccess
+from symphony_doctor.changes.session.dialogue import Dialogue
+from symphony_doctor.changes.session.journal import JournalEntry
+from symphony_doctor.changes.session.session import ChangeSession
+from symphony_doctor.common.errors import NotDoneError, UsageError
+from symphony_doctor.model.action import PROCEDURE, Action, RepairFailed, RepairRefused, RepairUncertain
+from symphony_doctor.model.command import doctor_command
+from symphony_doctor.model.words import join_names
 from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.backup import keys as backup_keys
 from symphony_doctor.workflows.check_selection import load_checks, providers

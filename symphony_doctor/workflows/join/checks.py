@@ -8,14 +8,14 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from symphony_doctor.changes.session import ChangeSession
-from symphony_doctor.derivation.node_files import PlannedNode
-from symphony_doctor.engine.diagnose import diagnose
-from symphony_doctor.errors import InputError
-from symphony_doctor.join.certificates import certificate_copies
-from symphony_doctor.join.directories import require_own_directories
-from symphony_doctor.join.plan import JoinPlan
-from symphony_doctor.join.stops import refusals_of_next_start, servers_losing_quorum
+from symphony_doctor.changes.derivation.node_files import PlannedNode
+from symphony_doctor.changes.join.certificates import certificate_copies
+from symphony_doctor.changes.join.directories import require_own_directories
+from symphony_doctor.changes.join.plan import JoinPlan
+from symphony_doctor.changes.join.stops import refusals_of_next_start, servers_losing_quorum
+from symphony_doctor.changes.session.session import ChangeSession
+from symphony_doctor.common.errors import InputError
+from symphony_doctor.diagnosis.engine.diagnose import diagnose
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import repair_advice
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen

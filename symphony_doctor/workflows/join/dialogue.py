@@ -4,18 +4,18 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Sequence
 
-from symphony_doctor.changes.session import Declined
-from symphony_doctor.jetstream.server_reports import StreamRecord
-from symphony_doctor.join.context import JoinContext, JoinFailed
-from symphony_doctor.join.memory import NamedLoss
-from symphony_doctor.join.steps import Join
-from symphony_doctor.join.text import machine_lines, wrapped
+from symphony_doctor.changes.jetstream.server_reports import StreamRecord
+from symphony_doctor.changes.join.context import JoinContext, JoinFailed
+from symphony_doctor.changes.join.memory import NamedLoss
+from symphony_doctor.changes.join.steps import Join
+from symphony_doctor.changes.join.text import machine_lines, wrapped
+from symphony_doctor.changes.session.session import Declined
 from symphony_doctor.model.command import confirmation, doctor_command
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.model.words import first_few, join_names
-from symphony_doctor.reports.timeouts import timeout_text
+from symphony_doctor.output.reports.timeouts import timeout_text
 from symphony_doctor.workflows.check_selection import load_checks
 from symphony_doctor.workflows.join.restore import (
     result_lines,

@@ -7,16 +7,16 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from symphony_doctor.backup.restore.plan import RestoreSelection
-from symphony_doctor.changes.session import ChangeSession
-from symphony_doctor.errors import DoctorError
-from symphony_doctor.join.context import JoinContext
-from symphony_doctor.join.record import LostStream
-from symphony_doctor.join.text import wrapped
+from symphony_doctor.changes.backup.restore.plan import RestoreSelection
+from symphony_doctor.changes.join.context import JoinContext
+from symphony_doctor.changes.join.record import LostStream
+from symphony_doctor.changes.join.text import wrapped
+from symphony_doctor.changes.session.session import ChangeSession
+from symphony_doctor.common.errors import DoctorError
+from symphony_doctor.common.polling import poll
 from symphony_doctor.model.command import shell_line
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.words import first_few
-from symphony_doctor.polling import poll
 from symphony_doctor.sources import backup_directory
 from symphony_doctor.sources.backups import read_backup
 from symphony_doctor.sources.deadline import Deadline

@@ -13,30 +13,30 @@ from pathlib import Path
 from msgspec import Struct
 from msgspec.structs import replace
 
-from symphony_doctor.changes.dialogue import APPLY
-from symphony_doctor.changes.repair_access import system_user
-from symphony_doctor.changes.runner.checklist import Checklist
-from symphony_doctor.changes.runner.runner import PlanFailed, Runner
-from symphony_doctor.changes.session import ChangeSession, ClusterChanged, ConfirmedChange, Declined
-from symphony_doctor.changes.system_access import lacks_system_account
-from symphony_doctor.derivation.node_files import plan_nodes, read_nodes
-from symphony_doctor.errors import DoctorError, InputError, UsageError
-from symphony_doctor.join.context import JoinContext, JoinFailed, find_endpoint, require_tested
-from symphony_doctor.join.copies import require_room_to_continue
-from symphony_doctor.join.directories import require_own_directories
-from symphony_doctor.join.fence import with_new_route_password
-from symphony_doctor.join.plan import JoinPlan, plan_join
-from symphony_doctor.join.record import VERSION, JoinRecord, Phase, RecordFile
-from symphony_doctor.join.replacement import Replacement
-from symphony_doctor.join.steps import Join
-from symphony_doctor.join.stored_streams import stored_streams
-from symphony_doctor.join.text import file_lines, plan_lines
+from symphony_doctor.changes.derivation.node_files import plan_nodes, read_nodes
+from symphony_doctor.changes.join.context import JoinContext, JoinFailed, find_endpoint, require_tested
+from symphony_doctor.changes.join.copies import require_room_to_continue
+from symphony_doctor.changes.join.directories import require_own_directories
+from symphony_doctor.changes.join.fence import with_new_route_password
+from symphony_doctor.changes.join.plan import JoinPlan, plan_join
+from symphony_doctor.changes.join.record import VERSION, JoinRecord, Phase, RecordFile
+from symphony_doctor.changes.join.replacement import Replacement
+from symphony_doctor.changes.join.steps import Join
+from symphony_doctor.changes.join.stored_streams import stored_streams
+from symphony_doctor.changes.join.text import file_lines, plan_lines
+from symphony_doctor.changes.nodes.shell import NodeShell
+from symphony_doctor.changes.session.dialogue import APPLY
+from symphony_doctor.changes.session.repair_access import system_user
+from symphony_doctor.changes.session.runner.checklist import Checklist
+from symphony_doctor.changes.session.runner.runner import PlanFailed, Runner
+from symphony_doctor.changes.session.session import ChangeSession, ClusterChanged, ConfirmedChange, Declined
+from symphony_doctor.changes.session.system_access import lacks_system_account
+from symphony_doctor.common.errors import DoctorError, InputError, UsageError
 from symphony_doctor.model.action import RepairFailed, RepairUncertain
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import shell_line
 from symphony_doctor.model.evidence import Missing, Seen
 from symphony_doctor.model.words import first_few
-from symphony_doctor.operations.shell import NodeShell
 from symphony_doctor.safety.gate import OUTAGE, Gate
 from symphony_doctor.sources.nats.credentials import Credentials
 from symphony_doctor.workflows.access_step import (

@@ -5,11 +5,11 @@ from __future__ import annotations
 from abc import abstractmethod
 from collections.abc import Sequence
 
-from symphony_doctor.changes.runner.step import ChangeStep, RollbackLine, Setback, StepKey
-from symphony_doctor.changes.session import ConfirmedChange
-from symphony_doctor.join.record import Phase
-from symphony_doctor.join.steps import Join
-from symphony_doctor.join.text import step_titles
+from symphony_doctor.changes.join.record import Phase
+from symphony_doctor.changes.join.steps import Join
+from symphony_doctor.changes.join.text import step_titles
+from symphony_doctor.changes.session.runner.step import ChangeStep, RollbackLine, Setback, StepKey
+from symphony_doctor.changes.session.session import ConfirmedChange
 from symphony_doctor.workflows.join.restore import restore_streams
 from symphony_doctor.workflows.join.undo import undo_after_failure
 

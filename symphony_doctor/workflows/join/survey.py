@@ -8,18 +8,18 @@ from contextlib import nullcontext
 from msgspec import Struct
 from msgspec.structs import replace
 
-from symphony_doctor.changes import journal as journals
-from symphony_doctor.changes import system_key
-from symphony_doctor.changes.node_services import likely_service
-from symphony_doctor.changes.repair_access import system_user, with_working_directory
-from symphony_doctor.changes.session import ChangeSession
-from symphony_doctor.changes.system_access import KeyPlan, adding_key, lacks_system_account, plan_key
-from symphony_doctor.derivation.node_files import read_nodes
-from symphony_doctor.errors import UsageError
+from symphony_doctor.changes.derivation.node_files import read_nodes
+from symphony_doctor.changes.nodes.shell import NodeShell
+from symphony_doctor.changes.session import journal as journals
+from symphony_doctor.changes.session import system_key
+from symphony_doctor.changes.session.node_services import likely_service
+from symphony_doctor.changes.session.repair_access import system_user, with_working_directory
+from symphony_doctor.changes.session.session import ChangeSession
+from symphony_doctor.changes.session.system_access import KeyPlan, adding_key, lacks_system_account, plan_key
+from symphony_doctor.common.errors import UsageError
 from symphony_doctor.model.action import Refusal, RepairRefused
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.keys import system_account
-from symphony_doctor.operations.shell import NodeShell
 from symphony_doctor.safety.gate import OUTAGE
 from symphony_doctor.safety.node_store import stream_directories
 from symphony_doctor.sources.nats.credentials import Credentials, Tls

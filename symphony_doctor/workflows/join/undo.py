@@ -4,16 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from symphony_doctor.changes.session import ClusterChanged
-from symphony_doctor.derivation.node_files import NATS, PlannedNode, read_nodes
-from symphony_doctor.errors import DoctorError, UsageError
-from symphony_doctor.join.context import JoinContext, request_for, require_tested
-from symphony_doctor.join.memory import NamedLoss, refillable_mirrors
-from symphony_doctor.join.record import REVERSIBLE, JoinRecord, Phase
-from symphony_doctor.join.steps import Join
-from symphony_doctor.join.stored_streams import orphan_warning
-from symphony_doctor.join.text import loss_lines
-from symphony_doctor.join.undo import (
+from symphony_doctor.changes.derivation.node_files import NATS, PlannedNode, read_nodes
+from symphony_doctor.changes.join.context import JoinContext, request_for, require_tested
+from symphony_doctor.changes.join.memory import NamedLoss, refillable_mirrors
+from symphony_doctor.changes.join.record import REVERSIBLE, JoinRecord, Phase
+from symphony_doctor.changes.join.steps import Join
+from symphony_doctor.changes.join.stored_streams import orphan_warning
+from symphony_doctor.changes.join.text import loss_lines
+from symphony_doctor.changes.join.undo import (
     REMOVAL,
     finish_undo_on_primary,
     losses_of_undo,
@@ -22,9 +20,11 @@ from symphony_doctor.join.undo import (
     stop_unused_nodes,
     withdraw_to_primary,
 )
+from symphony_doctor.changes.nodes.files import put_back
+from symphony_doctor.changes.session.session import ClusterChanged
+from symphony_doctor.common.errors import DoctorError, UsageError
 from symphony_doctor.legacy.joins import restore_sealed_streams
 from symphony_doctor.model.command import with_doctor_commands
-from symphony_doctor.operations.files import put_back
 from symphony_doctor.workflows.join.dialogue import (
     MAX_LOSSES_SHOWN,
     confirm_losses,

@@ -21,8 +21,8 @@ from msgspec.structs import replace
 from nats.aio.client import Client
 from nats.aio.msg import Msg
 
-from symphony_doctor.jetstream.client import JetStreamClient
-from symphony_doctor.jetstream.requests import REQUESTS, RequestTarget
+from symphony_doctor.changes.jetstream.client import JetStreamClient
+from symphony_doctor.changes.jetstream.requests import REQUESTS, RequestTarget
 from symphony_doctor.lab import buckets, control
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.model.action import RepairRefused

@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from symphony_doctor.jetstream.closing import for_replacement
+from symphony_doctor.changes.jetstream.closing import for_replacement
 from symphony_doctor.lab import buckets, identity
 from symphony_doctor.lab.cluster import Lab
 from tests.support.program import Done, doctor

@@ -20,8 +20,8 @@ from symphony_doctor.api import (
     Subject,
     check,
 )
-from symphony_doctor.engine.diagnose import diagnose
-from symphony_doctor.engine.run import run
+from symphony_doctor.diagnosis.engine.diagnose import diagnose
+from symphony_doctor.diagnosis.engine.run import run
 from symphony_doctor.testing import healthy, installed_checks
 from tests.support.broken_clusters import NOT_A_MEMBER, broken_clusters, stops_in_words
 from tests.unit import forbidding

@@ -16,7 +16,7 @@ from msgspec import Struct
 
 from symphony_doctor.api import EDITOR, Cluster, Command, Remedy
 from symphony_doctor.model.report import CheckStatus
-from symphony_doctor.scripts import printed_script
+from symphony_doctor.remedies.scripts import printed_script
 from symphony_doctor.testing import installed_checks, judge
 from tests.support.broken_clusters import Broken, broken_clusters
 

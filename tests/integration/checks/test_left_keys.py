@@ -7,8 +7,8 @@ from contextlib import contextmanager
 
 import pytest
 
+from symphony_doctor.changes.jetstream.resolvers import UPDATE
 from symphony_doctor.formats.nats.jwt import decode
-from symphony_doctor.jetstream.resolvers import UPDATE
 from symphony_doctor.lab import buckets
 from tests.support.account_writer import held_claims
 from tests.support.backups import PATIENCE, ask, save_words

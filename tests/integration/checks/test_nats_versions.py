@@ -24,19 +24,19 @@ from symphony_doctor.checks.remedies.recreating import recreate_mirror
 from symphony_doctor.checks.remedies.redelivery import deliver_again
 from symphony_doctor.checks.remedies.scaling import config_of
 
-from symphony_doctor.engine.run import run
+from symphony_doctor.diagnosis.engine.run import run
 from symphony_doctor.lab import buckets
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.model.blocks import blocks_of
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.jetstream import Delivery
 from symphony_doctor.model.steps import AnyStep, Nats
+from symphony_doctor.remedies.nats_versions import keeping_settings
+from symphony_doctor.remedies.render import RemedyRenderer
+from symphony_doctor.remedies.stream_edit import edit_stream
 from symphony_doctor.safety.node_store import StreamKey
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.request import Request
-from symphony_doctor.steps.nats_versions import keeping_settings
-from symphony_doctor.steps.render import RemedyRenderer
-from symphony_doctor.steps.stream_edit import edit_stream
 from symphony_doctor.testing import USER, healthy, installed_checks, stream_state
 from symphony_doctor.workflows.diagnose import diagnose_with_snapshot, new_secrets
 from tests.measure.remedies.hosts import find_nats

@@ -12,10 +12,10 @@ from contextlib import suppress
 import pytest
 from nats.js.errors import NoStreamResponseError
 
+from symphony_doctor.common.polling import poll
 from symphony_doctor.lab import buckets, sample_data
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.lab.faults.common import edit_nats_config
-from symphony_doctor.polling import poll
 from tests.support.diagnosing import Doctor
 from tests.support.fixing import Repairer
 from tests.support.program import lab_service

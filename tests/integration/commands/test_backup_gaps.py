@@ -6,7 +6,7 @@ from itertools import count
 
 import pytest
 
-from symphony_doctor.backup import live_messages, stream_copy
+from symphony_doctor.changes.backup import live_messages, stream_copy
 from symphony_doctor.formats.backup_manifest import CHECKSUM, MANIFEST, checksum_of
 from tests.support.backups import ask, save_words
 from tests.support.program import call

@@ -8,7 +8,7 @@ import time
 
 import pytest
 
-from symphony_doctor.backup.save import run as saving
+from symphony_doctor.changes.backup.save import run as saving
 from symphony_doctor.formats.nats import jwt_make, nkey
 from symphony_doctor.formats.nats.jwt import decode
 from symphony_doctor.formats.nats.jwt_change import claims_of

@@ -9,13 +9,13 @@ import time
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.backup import stream_copy
-from symphony_doctor.backup.live_stream import read_stream
-from symphony_doctor.backup.stream_copy import save_stream
-from symphony_doctor.jetstream.client import JetStreamClient, until
-from symphony_doctor.jetstream.closing import for_restore
-from symphony_doctor.jetstream.errors import Code, RequestFailed
-from symphony_doctor.jetstream.snapshots import SnapshotHeader, snapshot, upload
+from symphony_doctor.changes.backup import stream_copy
+from symphony_doctor.changes.backup.live_stream import read_stream
+from symphony_doctor.changes.backup.stream_copy import save_stream
+from symphony_doctor.changes.jetstream.client import JetStreamClient, until
+from symphony_doctor.changes.jetstream.closing import for_restore
+from symphony_doctor.changes.jetstream.errors import Code, RequestFailed
+from symphony_doctor.changes.jetstream.snapshots import SnapshotHeader, snapshot, upload
 from symphony_doctor.lab import buckets
 from symphony_doctor.sources.backups import open_backup
 from tests.support.backups import PATIENCE, ask, backup, reissue

@@ -16,12 +16,12 @@ import pyrage
 import pytest
 from nats.aio.client import Client
 
-from symphony_doctor.backup.identity import decrypt_identity
-from symphony_doctor.backup.memory_streams import replay
-from symphony_doctor.backup.stream_copy import save_stream
+from symphony_doctor.changes.backup.identity import decrypt_identity
+from symphony_doctor.changes.backup.memory_streams import replay
+from symphony_doctor.changes.backup.stream_copy import save_stream
+from symphony_doctor.changes.jetstream.client import JetStreamClient
+from symphony_doctor.changes.jetstream.closing import for_restore
 from symphony_doctor.formats.backup_manifest import BackupManifest
-from symphony_doctor.jetstream.client import JetStreamClient
-from symphony_doctor.jetstream.closing import for_restore
 from symphony_doctor.lab import buckets
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.sources.backups import Backup, folders_in, open_backup

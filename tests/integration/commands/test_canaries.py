@@ -17,7 +17,7 @@ import pytest
 from symphony_doctor.formats.nats.nkey import NkeyKind
 from symphony_doctor.lab import buckets
 from symphony_doctor.lab.cluster import Lab
-from symphony_doctor.reports import FORMATS
+from symphony_doctor.output.reports import FORMATS
 from tests.support.bundling import unpacked
 from tests.support.canaries import Canaries
 from tests.support.program import Done, doctor

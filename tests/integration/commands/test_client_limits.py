@@ -5,11 +5,11 @@ import os
 
 import pytest
 
+from symphony_doctor.changes.jetstream.client import JetStreamClient
+from symphony_doctor.changes.jetstream.errors import RequestFailed, RequestUncertain
+from symphony_doctor.changes.jetstream.leadership import move_leader
+from symphony_doctor.changes.jetstream.scaling import settle
 from symphony_doctor.formats.nats.api_responses import JszReport
-from symphony_doctor.jetstream.client import JetStreamClient
-from symphony_doctor.jetstream.errors import RequestFailed, RequestUncertain
-from symphony_doctor.jetstream.leadership import move_leader
-from symphony_doctor.jetstream.scaling import settle
 from symphony_doctor.model.action import RepairRefused
 from tests.support.backups import PATIENCE, save_words
 from tests.support.limited_accounts import limit_account, log_in

@@ -301,7 +301,7 @@ def test_fail_on(broken: Path) -> None:
 
 def test_json_is_valid(broken: Path, origin: Path) -> None:
     """Standard output holds the document and nothing else; it is what the schema says."""
-    schema = json.loads(resources.files("symphony_doctor.reports").joinpath("report-v1.schema.json").read_text())
+    schema = json.loads(resources.files("symphony_doctor.output.reports").joinpath("report-v1.schema.json").read_text())
     for root in (broken, origin):
         done = offline(root, "--format", "json", "-v")
         jsonschema.validate(done.report, schema)
@@ -404,7 +404,7 @@ def test_checks_list_and_explain() -> None:
 
 def test_import_without_a_warning() -> None:
     """Every command can be imported with all warnings as errors."""
-    code = "import importlib; [importlib.import_module(f'symphony_doctor.commands.{n}') for n in %r]"
+    code = "import importlib; [importlib.import_module(f'symphony_doctor.cli.commands.{n}') for n in %r]"
     from symphony_doctor.cli.main import COMMANDS
 
     modules = tuple(name.replace("-", "_") for name in COMMANDS)

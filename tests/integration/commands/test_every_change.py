@@ -9,7 +9,7 @@ from functools import partial
 
 import pytest
 
-from symphony_doctor.changes.lock import locked
+from symphony_doctor.changes.session.lock import locked
 from symphony_doctor.lab import buckets
 from tests.support.program import PROGRAM, doctor
 

@@ -14,13 +14,13 @@ from pathlib import Path
 
 import pytest
 
-from symphony_doctor.changes.access import RepairAccess, endpoints_of, log_in
-from symphony_doctor.changes.repair_access import repair_access_of
-from symphony_doctor.changes.repair_options import RepairOptions
+from symphony_doctor.changes.jetstream.errors import RequestFailed
+from symphony_doctor.changes.jetstream.login import connect
+from symphony_doctor.changes.session.access import RepairAccess, endpoints_of, log_in
+from symphony_doctor.changes.session.repair_access import repair_access_of
+from symphony_doctor.changes.session.repair_options import RepairOptions
 from symphony_doctor.formats.nats.jwt import decode
 from symphony_doctor.formats.secrets import find as secret_values
-from symphony_doctor.jetstream.errors import RequestFailed
-from symphony_doctor.jetstream.login import connect
 from symphony_doctor.lab import buckets, layout
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.lab.faults import common

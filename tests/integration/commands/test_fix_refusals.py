@@ -12,7 +12,7 @@ from collections.abc import Callable
 
 import pytest
 
-from symphony_doctor.changes.lock import locked
+from symphony_doctor.changes.session.lock import locked
 from symphony_doctor.lab.cluster import Lab
 from tests.support.cutting import Cutter
 from tests.support.diagnosing import StartBroken

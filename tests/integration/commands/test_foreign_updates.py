@@ -7,14 +7,14 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from symphony_doctor.changes.account_logins import AccountLogins
+from symphony_doctor.changes.jetstream import account_edit, resolvers
+from symphony_doctor.changes.jetstream.account_watch import UpdateWatch
+from symphony_doctor.changes.jetstream.client import JetStreamClient
+from symphony_doctor.changes.jetstream.errors import RequestFailed
+from symphony_doctor.changes.session.account_logins import AccountLogins
 from symphony_doctor.formats.nats import jwt_make, nkey
 from symphony_doctor.formats.nats.jwt import decode
 from symphony_doctor.formats.nats.jwt_change import claims_of
-from symphony_doctor.jetstream import account_edit, resolvers
-from symphony_doctor.jetstream.account_watch import UpdateWatch
-from symphony_doctor.jetstream.client import JetStreamClient
-from symphony_doctor.jetstream.errors import RequestFailed
 from symphony_doctor.lab import control
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.lab.identity import create_user_account

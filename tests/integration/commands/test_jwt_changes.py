@@ -9,17 +9,17 @@ from collections.abc import Callable
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.changes import system_key
-from symphony_doctor.changes.account_logins import AccountLogins
-from symphony_doctor.changes.journal import Journal
-from symphony_doctor.changes.repair_access import repair_access_of
-from symphony_doctor.changes.repair_options import RepairOptions
-from symphony_doctor.changes.temporary_keys import TemporaryKeys
-from symphony_doctor.errors import DoctorError
+from symphony_doctor.changes.jetstream.client import JetStreamClient
+from symphony_doctor.changes.session import system_key
+from symphony_doctor.changes.session.account_logins import AccountLogins
+from symphony_doctor.changes.session.journal import Journal
+from symphony_doctor.changes.session.repair_access import repair_access_of
+from symphony_doctor.changes.session.repair_options import RepairOptions
+from symphony_doctor.changes.session.temporary_keys import TemporaryKeys
+from symphony_doctor.common.errors import DoctorError
 from symphony_doctor.formats.nats import jwt_make, nkey
 from symphony_doctor.formats.nats.jwt import TEMPORARY_TAG, decode
 from symphony_doctor.formats.nats.jwt_change import claims_of
-from symphony_doctor.jetstream.client import JetStreamClient
 from symphony_doctor.lab import control, layout
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.lab.faults import common

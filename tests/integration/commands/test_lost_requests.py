@@ -7,8 +7,8 @@ from collections.abc import Callable
 
 import pytest
 
-from symphony_doctor.jetstream.client import JetStreamClient
-from symphony_doctor.jetstream.server_reports import read_state, read_streams
+from symphony_doctor.changes.jetstream.client import JetStreamClient
+from symphony_doctor.changes.jetstream.server_reports import read_state, read_streams
 from symphony_doctor.lab.cluster import Lab
 
 pytestmark = pytest.mark.cluster

@@ -16,7 +16,7 @@ import pytest
 from symphony_doctor.model.command import Command
 from symphony_doctor.model.finding import Remedy
 from symphony_doctor.model.report import Report
-from symphony_doctor.reports.html.page import to_html
+from symphony_doctor.output.reports.html.page import to_html
 from tests.unit.reports import builder, page, scenes
 from tests.unit.reports.hostile_report import evil
 

@@ -14,10 +14,10 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.bundles.files import BundleFile
-from symphony_doctor.bundles.manifest import MANIFEST, SNAPSHOT, Manifest, entry_of, to_json
-from symphony_doctor.bundles.write import pack
 from symphony_doctor.sources.bundle import read_bundle
+from symphony_doctor.sources.bundles.files import BundleFile
+from symphony_doctor.sources.bundles.manifest import MANIFEST, SNAPSHOT, Manifest, entry_of, to_json
+from symphony_doctor.sources.bundles.write import pack
 from symphony_doctor.sources.observation import Snapshot
 from tests.support.program import PROGRAM, assert_clean, doctor, session_members
 from tests.support.terminal import on_terminal

@@ -11,14 +11,14 @@ from pathlib import Path
 import jsonschema
 import pytest
 
+from symphony_doctor.diagnosis.probe.bucket import TemporaryBucket, new_name
+from symphony_doctor.diagnosis.probe.client import Client
 from symphony_doctor.formats.nats.jwt import JetStreamLimits
 from symphony_doctor.lab import buckets, identity, layout
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.lab.faults.common import MadeFault
 from symphony_doctor.model.probe import BUCKET_PREFIX
-from symphony_doctor.probe.bucket import TemporaryBucket, new_name
-from symphony_doctor.probe.client import Client
-from symphony_doctor.reports import FORMATS, json_v1
+from symphony_doctor.output.reports import FORMATS, json_v1
 from symphony_doctor.sources.channel import Channel
 from symphony_doctor.sources.collect import public_address
 from symphony_doctor.sources.deadline import Deadline

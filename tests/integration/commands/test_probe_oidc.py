@@ -20,7 +20,7 @@ from typing import Any
 import pytest
 import trustme
 
-from symphony_doctor.probe.oidc import LARGEST_DOCUMENT, WELL_KNOWN
+from symphony_doctor.diagnosis.probe.oidc import LARGEST_DOCUMENT, WELL_KNOWN
 from tests.support.probing import refusing_port
 from tests.support.program import Done, call, doctor
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from symphony_doctor.changes.lock import locked
+from symphony_doctor.changes.session.lock import locked
 from symphony_doctor.lab import buckets
 from symphony_doctor.lab.cluster import Lab
 from tests.support.program import Done, doctor, lab_service

@@ -15,14 +15,14 @@ from typing import Any, cast
 import pytest
 from nats.aio.client import Client
 
-from symphony_doctor.backup.restore.plan import RestoreAction, StreamDecision
-from symphony_doctor.backup.restore.replacing import StreamInTheWay, make_way
-from symphony_doctor.backup.restore.stream import Loader
+from symphony_doctor.changes.backup.restore.plan import RestoreAction, StreamDecision
+from symphony_doctor.changes.backup.restore.replacing import StreamInTheWay, make_way
+from symphony_doctor.changes.backup.restore.stream import Loader
+from symphony_doctor.changes.jetstream.client import JetStreamClient
+from symphony_doctor.changes.jetstream.resolvers import read_copies
 from symphony_doctor.formats.backup_manifest import CHECKSUM, MANIFEST, checksum_of
 from symphony_doctor.formats.nats import jwt_make
 from symphony_doctor.formats.nats.nkey import public_of_seed
-from symphony_doctor.jetstream.client import JetStreamClient
-from symphony_doctor.jetstream.resolvers import read_copies
 from symphony_doctor.lab import buckets, control
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.lab.identity import sign_user_account

@@ -13,8 +13,8 @@ from typing import Any, TypeVar
 
 import pytest
 
+from symphony_doctor.changes.jetstream.client import JetStreamClient, until
 from symphony_doctor.formats.backup_manifest import CHECKSUM, MANIFEST, checksum_of
-from symphony_doctor.jetstream.client import JetStreamClient, until
 from symphony_doctor.lab import buckets, control
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.sources.backups import open_backup

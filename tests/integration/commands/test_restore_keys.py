@@ -14,10 +14,10 @@ import pytest
 from msgspec.structs import replace
 from nats.js.errors import NotFoundError
 
-from symphony_doctor.backup.keys.comparison import BucketComparison
-from symphony_doctor.backup.keys.writing import ACTION, OVERTAKEN, KeyWriter
-from symphony_doctor.changes.journal import Journal
-from symphony_doctor.jetstream.client import JetStreamClient
+from symphony_doctor.changes.backup.keys.comparison import BucketComparison
+from symphony_doctor.changes.backup.keys.writing import ACTION, OVERTAKEN, KeyWriter
+from symphony_doctor.changes.jetstream.client import JetStreamClient
+from symphony_doctor.changes.session.journal import Journal
 from symphony_doctor.lab import control
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.sources.backups import open_backup

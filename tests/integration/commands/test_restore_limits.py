@@ -8,13 +8,13 @@ from itertools import product
 
 import pytest
 
-from symphony_doctor.backup.restore.stream import Loader
-from symphony_doctor.backup.shortfall import require_messages
-from symphony_doctor.backup.stream_copy import save_stream
+from symphony_doctor.changes.backup.restore.stream import Loader
+from symphony_doctor.changes.backup.shortfall import require_messages
+from symphony_doctor.changes.backup.stream_copy import save_stream
+from symphony_doctor.changes.jetstream.client import until
+from symphony_doctor.changes.jetstream.errors import RequestFailed
+from symphony_doctor.common.polling import poll
 from symphony_doctor.formats.backup_manifest import BackupManifest
-from symphony_doctor.jetstream.client import until
-from symphony_doctor.jetstream.errors import RequestFailed
-from symphony_doctor.polling import poll
 from symphony_doctor.safety.ledger import settings_changed
 from symphony_doctor.sources.backups import Backup, open_backup
 from tests.support.backups import PATIENCE, restore_archive, save_words

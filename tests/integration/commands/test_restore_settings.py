@@ -5,7 +5,7 @@ import json
 
 import pytest
 
-from symphony_doctor.backup.restore import capacity as restore_room
+from symphony_doctor.changes.backup.restore import capacity as restore_room
 from tests.support.backups import ask, save_words
 from tests.support.limited_accounts import log_in
 from tests.support.program import call, doctor

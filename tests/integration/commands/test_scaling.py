@@ -15,16 +15,16 @@ import pytest
 from msgspec.structs import replace
 from nats.aio.client import Client
 
-from symphony_doctor.changes.repair_options import RepairOptions
-from symphony_doctor.jetstream.client import JetStreamClient
-from symphony_doctor.jetstream.leadership import move_leader
-from symphony_doctor.jetstream.ledger import Ledger, Servers, take_record
-from symphony_doctor.jetstream.scaling import scale
+from symphony_doctor.changes.jetstream.client import JetStreamClient
+from symphony_doctor.changes.jetstream.leadership import move_leader
+from symphony_doctor.changes.jetstream.ledger import Ledger, Servers, take_record
+from symphony_doctor.changes.jetstream.scaling import scale
+from symphony_doctor.changes.repairs import executor, plan
+from symphony_doctor.changes.repairs.scaling_guard import ScalingGuard
+from symphony_doctor.changes.session.repair_options import RepairOptions
 from symphony_doctor.lab import buckets, control, sample_data
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.model.action import RepairRefused
-from symphony_doctor.repairs import executor, plan
-from symphony_doctor.repairs.scaling_guard import ScalingGuard
 from symphony_doctor.safety.ledger import DifferenceKind, LedgerRecord
 from symphony_doctor.sources.nats.credentials import creds_file
 from symphony_doctor.sources.node.directory import NodeDirectory

@@ -7,9 +7,9 @@ from contextlib import AsyncExitStack, suppress
 import pytest
 from nats.errors import Error
 
+from symphony_doctor.diagnosis.why.pull_rules import pull_in, refusal_of
 from symphony_doctor.lab import buckets
 from symphony_doctor.lab.cluster import Lab
-from symphony_doctor.why.pull_rules import pull_in, refusal_of
 from tests.support.diagnosing import Doctor
 from tests.support.program import doctor
 from tests.support.servers import MIDDLE, NEWEST, OLDEST, server_of

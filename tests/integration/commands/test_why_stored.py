@@ -10,11 +10,11 @@ from unittest.mock import patch
 import pytest
 from nats.js.errors import APIError, NoStreamResponseError
 
+from symphony_doctor.common.polling import poll
+from symphony_doctor.diagnosis.why import full_stream
+from symphony_doctor.diagnosis.why.entry_names import subject_of
 from symphony_doctor.lab import buckets
 from symphony_doctor.model.timing import NANOSECONDS
-from symphony_doctor.polling import poll
-from symphony_doctor.why import full_stream
-from symphony_doctor.why.entry_names import subject_of
 from tests.support.diagnosing import Doctor
 from tests.support.program import call, doctor
 from tests.support.servers import NEWEST, OLDEST

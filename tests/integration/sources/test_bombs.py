@@ -22,12 +22,12 @@ COMMANDS = (("run", "--bundle"), ("run", "--format", "html", "--bundle"), ("bund
 
 LIMITED = """
 import json, os, resource, sys, tempfile
-from symphony_doctor.commands import bundle as _bundle_shown, bundle, run
+from symphony_doctor.cli.commands import bundle as _bundle_shown, bundle, run
 from symphony_doctor.workflows import diagnose as _diagnosis
 from symphony_doctor.cli import main as _main
 from symphony_doctor.sources import bundle as read
-from symphony_doctor.reports.html import page as html_page
-from symphony_doctor.reports import json_v1
+from symphony_doctor.output.reports.html import page as html_page
+from symphony_doctor.output.reports import json_v1
 pages = int(open("/proc/self/statm").read().split()[0])
 limit = pages * resource.getpagesize() + int(sys.argv[1])
 ended = []

@@ -12,12 +12,12 @@ from typing import Any
 
 import pytest
 
+from symphony_doctor.changes.derivation.node_files import plan_nodes, read_nodes
+from symphony_doctor.changes.join.directories import require_own_directories
+from symphony_doctor.changes.nodes.shell import shell_of
 from symphony_doctor.cli.paths import node_directories
-from symphony_doctor.derivation.node_files import plan_nodes, read_nodes
-from symphony_doctor.errors import InputError
-from symphony_doctor.join.directories import require_own_directories
+from symphony_doctor.common.errors import InputError
 from symphony_doctor.lab.cluster import Lab
-from symphony_doctor.operations.shell import shell_of
 from tests.support.containers import CAN_RUN, COMPOSE, WHY, Daemon, daemon, paste
 from tests.support.diagnosing import StartBroken
 from tests.support.how_to import Documented

@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 
-from symphony_doctor.bundles.manifest import SCHEMA, SNAPSHOT, to_json
-from symphony_doctor.errors import InputError
+from symphony_doctor.common.errors import InputError
 from symphony_doctor.sources import archive
 from symphony_doctor.sources.bundle import read_bundle
+from symphony_doctor.sources.bundles.manifest import SCHEMA, SNAPSHOT, to_json
 from symphony_doctor.sources.observation import Snapshot
 from tests.support.archives import Member, manifest, member, pack, with_snapshot
 

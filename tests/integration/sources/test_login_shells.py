@@ -13,10 +13,10 @@ from pathlib import Path
 
 import pytest
 
-from symphony_doctor.changes.remote_lock import locked_remotely
-from symphony_doctor.errors import LockedError
+from symphony_doctor.changes.nodes.shell import NodeFailed, NodeShell
+from symphony_doctor.changes.session.remote_lock import locked_remotely
+from symphony_doctor.common.errors import LockedError
 from symphony_doctor.model.command import for_login_shell, shell_line
-from symphony_doctor.operations.shell import NodeFailed, NodeShell
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.remote import remote_sudo

@@ -5,7 +5,7 @@ import resource
 
 import pytest
 
-from symphony_doctor.jetstream.concurrency import for_each
+from symphony_doctor.changes.jetstream.concurrency import for_each
 from symphony_doctor.lab import control, sample_data
 from symphony_doctor.lab.faults import common
 from symphony_doctor.sources.nats.many_accounts import MANY_ACCOUNTS

@@ -7,12 +7,12 @@ from collections.abc import Callable
 
 import pytest
 
-from symphony_doctor.changes.session import ConfirmedChange
-from symphony_doctor.jetstream.client import JetStreamClient
+from symphony_doctor.changes.jetstream.client import JetStreamClient
+from symphony_doctor.changes.repairs.actions import meta
+from symphony_doctor.changes.repairs.step_io import StepIO
+from symphony_doctor.changes.session.session import ConfirmedChange
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.model.server import Greeting
-from symphony_doctor.repairs.actions import meta
-from symphony_doctor.repairs.step_io import StepIO
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.nats.connection import connect
 from symphony_doctor.sources.nats.credentials import creds_file

@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from symphony_doctor.changes.lock import locked
+from symphony_doctor.changes.session.lock import locked
 from symphony_doctor.formats.nats import nkey
 from symphony_doctor.lab.cluster import Lab
 from tests.support.bundling import unpacked

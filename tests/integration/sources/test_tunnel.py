@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from symphony_doctor.errors import NotForwardedError
+from symphony_doctor.common.errors import NotForwardedError
 from symphony_doctor.sources.remote import tunnel as tunnel_module
 from symphony_doctor.sources.remote.host import SshHost
 from symphony_doctor.sources.remote.tunnel import Tunnel

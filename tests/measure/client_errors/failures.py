@@ -9,9 +9,9 @@ from pathlib import Path
 
 from msgspec.structs import asdict
 
+from symphony_doctor.diagnosis.why.complaint import Complaint
+from symphony_doctor.diagnosis.why.pasted_error import complaint_of
 from symphony_doctor.formats.nats.known_errors import known_error
-from symphony_doctor.why.complaint import Complaint
-from symphony_doctor.why.pasted_error import complaint_of
 
 RECORDED = Path(__file__).parents[3] / "fixtures" / "client-errors"
 

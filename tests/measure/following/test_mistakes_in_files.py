@@ -8,9 +8,9 @@ from random import Random
 
 import pytest
 
-from symphony_doctor.engine.diagnose import diagnose
+from symphony_doctor.changes.repairs.plan import proposals
+from symphony_doctor.diagnosis.engine.diagnose import diagnose
 from symphony_doctor.model.steps import Edit, Move, MoveAside
-from symphony_doctor.repairs.plan import proposals
 from symphony_doctor.testing import installed_checks
 from tests.unit.checks.trees import Tree
 

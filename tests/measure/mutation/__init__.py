@@ -6,9 +6,9 @@ takes N random mutants of each module, the same ones each time. These tests run 
 
 - `checks/`: those in `tests/unit/checks` that name a code of the module, then `tests/unit/test_all_checks.py` for these
   codes
-- `symphony_doctor/secrets/`, `symphony_doctor/formats/secrets/`: the unit tests of masking and of the search for
+- `symphony_doctor/formats/secrets/`: the unit tests of masking and of the search for
   secrets
-- `symphony_doctor/bundles/`: the unit tests of bundles
+- `symphony_doctor/sources/bundles/`: the unit tests of bundles
 
 Each mutant runs in a forked process with all imports done. One that crashes the tests, never ends or exhausts its
 memory counts as detected. Integration tests do not run, so they may detect a survivor. Other survivors are equivalent

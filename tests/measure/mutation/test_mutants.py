@@ -34,7 +34,10 @@ def test_every_mutant_is_one_change_and_leaves_the_tree_as_it_was() -> None:
 def test_checks_are_imported_as_part_of_the_package_and_tried_by_the_tests_that_name_their_codes() -> None:
     quorum = ROOT / "checks" / "nodes" / "quorum.py"
     assert name_of(quorum) == "symphony_doctor.checks.nodes.quorum"
-    assert name_of(ROOT / "symphony_doctor" / "secrets" / "leaks.py") == "symphony_doctor.secrets.leaks"
+    assert (
+        name_of(ROOT / "symphony_doctor" / "formats" / "secrets" / "leaks.py")
+        == "symphony_doctor.formats.secrets.leaks"
+    )
     assert unit_tests_of(quorum)[0] == ROOT / "tests" / "unit" / "checks" / "test_quorum.py"
     assert ROOT / "tests" / "unit" / "checks" / "test_logs.py" not in unit_tests_of(quorum)
 

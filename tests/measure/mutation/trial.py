@@ -45,7 +45,11 @@ _OF_SECRETS: Final = (
 )
 DIRECTORIES: Final = tuple(
     ROOT / each
-    for each in ("checks", "symphony_doctor/secrets", "symphony_doctor/formats/secrets", "symphony_doctor/bundles")
+    for each in (
+        "checks",
+        "symphony_doctor/formats/secrets",
+        "symphony_doctor/sources/bundles",
+    )
 )
 """What a run without arguments changes."""
 _WARMED: Final = ("-W", "ignore::pytest.PytestAssertRewriteWarning")  # what is imported beforehand

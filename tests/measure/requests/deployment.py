@@ -12,10 +12,10 @@ import nats.errors
 from nats.aio.client import Client
 from nats.aio.msg import Msg
 
+from symphony_doctor.common.polling import poll
 from symphony_doctor.lab import control
 from symphony_doctor.lab.cluster import Lab
 from symphony_doctor.lab.errors import LabError
-from symphony_doctor.polling import poll
 from tests.support.clients import ignore
 
 from .baselines import BATCH, Plan

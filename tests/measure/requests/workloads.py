@@ -13,7 +13,7 @@ from typing import Any
 import nats.errors
 from nats.js.errors import KeyNotFoundError
 
-from symphony_doctor.polling import poll
+from symphony_doctor.common.polling import poll
 
 from .baselines import BATCH
 from .client import PlannedClient

@@ -42,8 +42,8 @@ def _report(report, *_, later=None, **_options) -> None:
 def _written(_result, report, *_, **_options) -> None:
     if REPORT_VARIABLE not in os.environ:
         return
-    from symphony_doctor.engine.summarise import summarise
-    from symphony_doctor.reports.json_v1 import to_json
+    from symphony_doctor.diagnosis.engine.summarise import summarise
+    from symphony_doctor.output.reports.json_v1 import to_json
 
     with open(os.environ[REPORT_VARIABLE], "w") as file:
         file.write(to_json(summarise(report)))
@@ -55,7 +55,7 @@ def _lab(root, _wanted) -> None:
 
 _TAPS = {
     "symphony_doctor.workflows.gather": ("cluster_of", _sample),
-    "symphony_doctor.engine.diagnose": ("report_of", _report),
+    "symphony_doctor.diagnosis.engine.diagnose": ("report_of", _report),
     "symphony_doctor.workflows.diagnose": ("write", _written),
     "symphony_doctor.lab.preparation": ("prepare", _lab),
 }

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 from msgspec.structs import replace
 
-from symphony_doctor.assemble import RunScope, assemble
+from symphony_doctor.diagnosis.assemble import RunScope, assemble
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.configuration import Listen, NatsConfig, RouteAddress
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from symphony_doctor.assemble import RunScope, assemble
+from symphony_doctor.diagnosis.assemble import RunScope, assemble
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.configuration import Listen, RouteAddress
 from symphony_doctor.model.evidence import NOT_ASKED, Missing, Reason, Seen

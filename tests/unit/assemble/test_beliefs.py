@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.assemble import RunScope
+from symphony_doctor.diagnosis.assemble import RunScope
 from symphony_doctor.model.cluster import Node
 from symphony_doctor.model.evidence import NOT_ASKED, EvidenceState, Missing, Reason, Seen
 from symphony_doctor.model.identity import Located

@@ -5,7 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from symphony_doctor.api import Node, Seen
-from symphony_doctor.assemble.server_state import fading_servers
+from symphony_doctor.diagnosis.assemble.server_state import fading_servers
 from symphony_doctor.testing import healthy
 
 SILENT_SECONDS = 60.0

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from symphony_doctor.assemble import RunScope, assemble
-from symphony_doctor.assemble.missing_reasons import better_reason
+from symphony_doctor.diagnosis.assemble import RunScope, assemble
+from symphony_doctor.diagnosis.assemble.missing_reasons import better_reason
 from symphony_doctor.model.evidence import EvidenceState, Missing, Seen
 from symphony_doctor.sources.observation import NodeFiles
 

@@ -6,8 +6,8 @@ import pytest
 from msgspec.structs import replace
 
 from symphony_doctor.api import EvidenceState, Listeners, Missing, Seen
-from symphony_doctor.assemble.addresses import RouteMap
-from symphony_doctor.assemble.listeners import listeners_of
+from symphony_doctor.diagnosis.assemble.addresses import RouteMap
+from symphony_doctor.diagnosis.assemble.listeners import listeners_of
 from symphony_doctor.model.cluster import Node
 from symphony_doctor.model.configuration import Listen
 from symphony_doctor.testing import healthy

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.assemble.logs import with_logs
-from symphony_doctor.errors import UsageError
+from symphony_doctor.common.errors import UsageError
+from symphony_doctor.diagnosis.assemble.logs import with_logs
 from symphony_doctor.model.cluster import Node
 from symphony_doctor.model.evidence import NOT_ASKED, EvidenceState, Missing, Seen
 from symphony_doctor.model.log import Log

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.assemble.members import _is_path_of
+from symphony_doctor.diagnosis.assemble.members import _is_path_of
 from symphony_doctor.model.evidence import EvidenceState, Missing, Seen
 from symphony_doctor.model.policy import replicas_wanted
 from symphony_doctor.sources.observation import Observation, RouteProbe, ServerAnswers

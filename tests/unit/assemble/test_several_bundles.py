@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import itertools
 
-from symphony_doctor.assemble import RunScope, assemble
+from symphony_doctor.diagnosis.assemble import RunScope, assemble
 from symphony_doctor.model.evidence import EvidenceState, Missing, Reason, Seen
 from symphony_doctor.model.server import RouteGreeting
 from symphony_doctor.sources.observation import NodeFiles, Observation, ResolverPack, RouteProbe

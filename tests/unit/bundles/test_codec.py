@@ -13,11 +13,11 @@ from hypothesis import strategies as st
 from msgspec import Struct
 from msgspec.structs import fields
 
-from symphony_doctor.bundles.codec import CodecError, codec
 from symphony_doctor.model.access import RefusedLogin, UsedAccess
 from symphony_doctor.model.cluster import Node
 from symphony_doctor.model.evidence import EvidenceState, Missing, Seen
 from symphony_doctor.model.jetstream import StreamListing
+from symphony_doctor.sources.bundles.codec import CodecError, codec
 from symphony_doctor.sources.observation import (
     BackupDirectory,
     ExtensionAnswers,

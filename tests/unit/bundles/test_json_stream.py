@@ -7,7 +7,7 @@ from collections.abc import Iterable
 
 import pytest
 
-from symphony_doctor.bundles.json_stream import JsonStream, PieceError
+from symphony_doctor.sources.bundles.json_stream import JsonStream, PieceError
 
 
 @pytest.mark.parametrize("value", ["0.25", "-12.5", "1e-05", "2.5E+20", "1e5", "1234", "true", "null", r'"ä\u00e4"'])

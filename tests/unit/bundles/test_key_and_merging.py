@@ -8,16 +8,16 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.bundles.files import BundleFile
-from symphony_doctor.bundles.key import bundle_key, key_name
-from symphony_doctor.bundles.manifest import KIND, SCHEMA, Manifest, is_safe_name
-from symphony_doctor.bundles.write import clean, fit
-from symphony_doctor.errors import InputError
+from symphony_doctor.common.errors import InputError
 from symphony_doctor.formats.nats.nkey import NkeyKind, create_seed, encode_seed
 from symphony_doctor.formats.secrets.document_texts import Form
+from symphony_doctor.formats.secrets.redaction import Secrets
 from symphony_doctor.model.evidence import EvidenceState, Missing
-from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.bundle import Bundle, merge_bundles
+from symphony_doctor.sources.bundles.files import BundleFile
+from symphony_doctor.sources.bundles.key import bundle_key, key_name
+from symphony_doctor.sources.bundles.manifest import KIND, SCHEMA, Manifest, is_safe_name
+from symphony_doctor.sources.bundles.write import clean, fit
 from symphony_doctor.sources.observation import NodeFiles, Observation, ServerAnswers, Snapshot
 from symphony_doctor.workflows.bundle import write_bundle
 

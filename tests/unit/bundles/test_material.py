@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from symphony_doctor.bundles.readable_files import node_folders, readable_files, server_folders
 from symphony_doctor.model.cluster import Cluster, Kind
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.identity import Flaw
 from symphony_doctor.model.log import LogEvent, LogKind
+from symphony_doctor.sources.bundles.readable_files import node_folders, readable_files, server_folders
 from symphony_doctor.testing import (
     NOW,
     OPERATOR,

@@ -10,9 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from symphony_doctor.bundles.manifest import to_json
-from symphony_doctor.bundles.pseudonyms import Pseudonyms
-from symphony_doctor.engine.diagnose import diagnose
+from symphony_doctor.diagnosis.engine.diagnose import diagnose
 from symphony_doctor.formats.nats import nkey
 from symphony_doctor.formats.nats.config.option_kinds import BLOCKS, RESOLVER, TOP
 from symphony_doctor.model.certificate import Certificate
@@ -21,6 +19,8 @@ from symphony_doctor.model.evidence import EvidenceState, Missing, Reason
 from symphony_doctor.model.policy import SYSTEM_BUCKETS
 from symphony_doctor.model.raft import peer_id
 from symphony_doctor.sources.bundle import read_bundle
+from symphony_doctor.sources.bundles.manifest import to_json
+from symphony_doctor.sources.bundles.pseudonyms import Pseudonyms
 from symphony_doctor.sources.observation import Snapshot
 from symphony_doctor.testing import NOW, OPERATOR, SYMPHONY, healthy, installed_checks, replace, token
 from symphony_doctor.workflows.gather import cluster_of

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from symphony_doctor.bundles.codec import codec
 from symphony_doctor.legacy.bundles import upgrade
 from symphony_doctor.model.evidence import EvidenceState, Missing, Reason
+from symphony_doctor.sources.bundles.codec import codec
 
 OLD = {
     "streams": [

@@ -8,17 +8,17 @@ import re
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.bundles.answers import Answers
-from symphony_doctor.bundles.files import BundleFile
-from symphony_doctor.bundles.manifest import KIND, FileEntry, Manifest, OmittedFile
-from symphony_doctor.bundles.mask_report import mask_report
-from symphony_doctor.bundles.pseudonyms import Pseudonyms
-from symphony_doctor.commands.bundle import content_lines
-from symphony_doctor.engine.diagnose import diagnose
+from symphony_doctor.cli.commands.bundle import content_lines
+from symphony_doctor.diagnosis.engine.diagnose import diagnose
 from symphony_doctor.model.configuration import Setting
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.log import Log, LogEvent, LogKind
 from symphony_doctor.model.raft import peer_id
+from symphony_doctor.sources.bundles.answers import Answers
+from symphony_doctor.sources.bundles.files import BundleFile
+from symphony_doctor.sources.bundles.manifest import KIND, FileEntry, Manifest, OmittedFile
+from symphony_doctor.sources.bundles.mask_report import mask_report
+from symphony_doctor.sources.bundles.pseudonyms import Pseudonyms
 from symphony_doctor.testing import OPERATOR, healthy, installed_checks, token
 
 KEY = bytes(range(32))

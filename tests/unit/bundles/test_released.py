@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from symphony_doctor.bundles.manifest import SCHEMA
-from symphony_doctor.engine.diagnose import diagnose
+from symphony_doctor.diagnosis.engine.diagnose import diagnose
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.sources.bundle import read_bundle
+from symphony_doctor.sources.bundles.manifest import SCHEMA
 from symphony_doctor.testing import installed_checks
 from symphony_doctor.workflows.gather import cluster_of
 

@@ -7,10 +7,10 @@ from collections.abc import Sequence
 
 import pytest
 
-from symphony_doctor.bundles.manifest import SNAPSHOT, read_json, to_json
 from symphony_doctor.model.accounts import AccountFile
 from symphony_doctor.model.identity import Flaw
 from symphony_doctor.model.jetstream import StreamDirectory
+from symphony_doctor.sources.bundles.manifest import SNAPSHOT, read_json, to_json
 from symphony_doctor.testing import OPERATOR, healthy, replace, token
 
 NODE = healthy().nodes[0]

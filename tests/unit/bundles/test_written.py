@@ -11,10 +11,13 @@ from pathlib import Path
 
 import pytest
 
-from symphony_doctor.bundles.answers import Answers
-from symphony_doctor.bundles.files import BundleFile
-from symphony_doctor.bundles.key import bundle_key, key_name
-from symphony_doctor.bundles.manifest import (
+from symphony_doctor.common.errors import InputError
+from symphony_doctor.formats.nats.nkey import NkeyKind, encode_seed
+from symphony_doctor.formats.secrets.redaction import Secrets
+from symphony_doctor.sources.bundles.answers import Answers
+from symphony_doctor.sources.bundles.files import BundleFile
+from symphony_doctor.sources.bundles.key import bundle_key, key_name
+from symphony_doctor.sources.bundles.manifest import (
     KIND,
     MANIFEST,
     SCHEMA,
@@ -24,11 +27,8 @@ from symphony_doctor.bundles.manifest import (
     read_manifest,
     to_json,
 )
-from symphony_doctor.bundles.mask_report import mask_report
-from symphony_doctor.bundles.write import fit, pack
-from symphony_doctor.errors import InputError
-from symphony_doctor.formats.nats.nkey import NkeyKind, encode_seed
-from symphony_doctor.secrets.redaction import Secrets
+from symphony_doctor.sources.bundles.mask_report import mask_report
+from symphony_doctor.sources.bundles.write import fit, pack
 from symphony_doctor.workflows.bundle import write_bundle
 
 EMPTY = Manifest(KIND, SCHEMA, "0", 1.0, "host", "key", (), ())

@@ -10,9 +10,12 @@ from unittest.mock import AsyncMock
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.changes import start_protection
-from symphony_doctor.changes.session import ConfirmedChange, GateRefused
-from symphony_doctor.errors import NotDoneError
+from symphony_doctor.changes.nodes import services
+from symphony_doctor.changes.nodes.processes import sign_of_life
+from symphony_doctor.changes.nodes.shell import NodeFailed, NodeShell
+from symphony_doctor.changes.session import start_protection
+from symphony_doctor.changes.session.session import ConfirmedChange, GateRefused
+from symphony_doctor.common.errors import NotDoneError
 from symphony_doctor.model import timing
 from symphony_doctor.model.command import Operation
 from symphony_doctor.model.configuration import Listen
@@ -20,9 +23,6 @@ from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.identity import Located
 from symphony_doctor.model.raft import peer_id
 from symphony_doctor.model.restore_points import UNFINISHED_COPY
-from symphony_doctor.operations import services
-from symphony_doctor.operations.processes import sign_of_life
-from symphony_doctor.operations.shell import NodeFailed, NodeShell
 from symphony_doctor.safety.gate import OUTAGE
 from symphony_doctor.safety.node_store import StreamKey
 from symphony_doctor.sources.node.directory import NodeDirectory
@@ -325,7 +325,7 @@ def test_a_risky_start_keeps_the_last_writes_of_a_server_that_is_shutting_down(n
         block.close()
         return sign
 
-    monkeypatch.setattr("symphony_doctor.changes.session.sign_of_life", end_after_the_first_look)
+    monkeypatch.setattr("symphony_doctor.changes.session.session.sign_of_life", end_after_the_first_look)
     node.rename()
     with (node.stream / "msgs/11.blk").open("w") as block:
         block.write("buffered messages")

@@ -6,12 +6,12 @@ from pathlib import Path
 import pytest
 
 import symphony_doctor
-from symphony_doctor.changes.lock import locked
-from symphony_doctor.changes.session import ClusterChanged, GateRefused
-from symphony_doctor.errors import LockedError, UsageError
+from symphony_doctor.changes.nodes import services
+from symphony_doctor.changes.nodes.shell import NodeShell
+from symphony_doctor.changes.session.lock import locked
+from symphony_doctor.changes.session.session import ClusterChanged, GateRefused
+from symphony_doctor.common.errors import LockedError, UsageError
 from symphony_doctor.model.command import Operation
-from symphony_doctor.operations import services
-from symphony_doctor.operations.shell import NodeShell
 from symphony_doctor.safety.gate import AcceptedRisks, Gate, RefusalKind
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.testing import healthy

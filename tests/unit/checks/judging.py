@@ -7,7 +7,7 @@ from datetime import UTC, datetime
 
 from msgspec.structs import replace
 
-from symphony_doctor.engine.diagnose import diagnose
+from symphony_doctor.diagnosis.engine.diagnose import diagnose
 from symphony_doctor.formats.logs.digest import LogDigest
 from symphony_doctor.formats.logs.lines import LogClock
 from symphony_doctor.model.cluster import Cluster, Node

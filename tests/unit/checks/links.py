@@ -7,7 +7,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from symphony_doctor.api import Cluster, ConfiguredRoute, MetaView, Missing, Node, Reason, Replica, Seen, peer_id
-from symphony_doctor.assemble import RunScope, assemble
+from symphony_doctor.diagnosis.assemble import RunScope, assemble
 from symphony_doctor.model.server import RouteGreeting
 from symphony_doctor.sources.observation import NodeFiles, RouteProbe
 from symphony_doctor.testing import changed

@@ -10,12 +10,12 @@ import pytest
 from msgspec.structs import replace
 
 from symphony_doctor.api import SYSTEM_BUCKETS, Cluster, Finding, Seen
-from symphony_doctor.engine.diagnose import diagnose
+from symphony_doctor.diagnosis.engine.diagnose import diagnose
 from symphony_doctor.formats import backup_manifest as manifests
 from symphony_doctor.model.cluster import NO_BACKUPS
 from symphony_doctor.model.report import CheckStatus
-from symphony_doctor.reports import FORMATS
-from symphony_doctor.reports.prometheus import to_prometheus
+from symphony_doctor.output.reports import FORMATS
+from symphony_doctor.output.reports.prometheus import to_prometheus
 from symphony_doctor.sources.backup_directory import collect
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.testing import healthy, installed_checks, judge, rebuilt

@@ -9,11 +9,11 @@ import pytest
 from msgspec.structs import replace
 
 from symphony_doctor.api import Cluster, Missing, Reason, Seen, Subject
-from symphony_doctor.bundles.pseudonyms import Pseudonyms
 from symphony_doctor.model.cluster import ONE_SAMPLE, with_earlier
 from symphony_doctor.model.evidence import NOT_ASKED
 from symphony_doctor.model.lookup import node_of
 from symphony_doctor.model.server import ClientLoad
+from symphony_doctor.sources.bundles.pseudonyms import Pseudonyms
 from symphony_doctor.sources.nats import closed
 from symphony_doctor.sources.nats.monitoring import Connz
 from symphony_doctor.sources.node.tokens import TokenReader

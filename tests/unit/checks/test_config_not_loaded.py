@@ -16,7 +16,7 @@ from symphony_doctor.api import (
     Setting,
     StreamDirectory,
 )
-from symphony_doctor.engine.diagnose import diagnose
+from symphony_doctor.diagnosis.engine.diagnose import diagnose
 from symphony_doctor.testing import NOW, changed, healthy, installed_checks, judge, log
 
 from .configurations import digests, with_config

@@ -8,8 +8,8 @@ import pytest
 from msgspec.structs import replace
 
 from symphony_doctor.api import Cluster, Seen, Setting
-from symphony_doctor.bundles.pseudonyms import Pseudonyms
 from symphony_doctor.model.report import CheckStatus
+from symphony_doctor.sources.bundles.pseudonyms import Pseudonyms
 from symphony_doctor.testing import changed, judge
 from symphony_doctor.testing.load_balancers import behind
 

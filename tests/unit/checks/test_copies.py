@@ -20,16 +20,16 @@ from symphony_doctor.api import (
     Risk,
     Seen,
 )
-from symphony_doctor.engine.confirmation import unconfirmed_checks
-from symphony_doctor.engine.diagnose import diagnose
-from symphony_doctor.engine.explain import explain
-from symphony_doctor.engine.safeguard import safeguard
+from symphony_doctor.changes.repairs.plan import is_same_step
+from symphony_doctor.diagnosis.engine.confirmation import unconfirmed_checks
+from symphony_doctor.diagnosis.engine.diagnose import diagnose
+from symphony_doctor.diagnosis.engine.explain import explain
+from symphony_doctor.diagnosis.engine.safeguard import safeguard
 from symphony_doctor.model.cluster import ONE_SAMPLE
 from symphony_doctor.model.evidence import EvidenceState, Missing
 from symphony_doctor.model.jetstream import Consumer, StreamState
 from symphony_doctor.model.plan import Permit, PlannedRestart
 from symphony_doctor.model.server import Health
-from symphony_doctor.repairs.plan import is_same_step
 from symphony_doctor.safety.stopping import stopping
 from symphony_doctor.testing import NOW, SYMPHONY, changed, healthy, installed_checks, judge, rebuilt
 from symphony_doctor.workflows.fix.progress import RepairProgress

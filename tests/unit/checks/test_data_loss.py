@@ -24,8 +24,9 @@ from symphony_doctor.api import (
     Seen,
     StreamKey,
 )
-from symphony_doctor.engine.confirmation import unconfirmed_checks
-from symphony_doctor.engine.diagnose import diagnose
+from symphony_doctor.changes.repairs.actions.kept_streams import adopt
+from symphony_doctor.diagnosis.engine.confirmation import unconfirmed_checks
+from symphony_doctor.diagnosis.engine.diagnose import diagnose
 from symphony_doctor.model.action import Refusal
 from symphony_doctor.model.cluster import ONE_SAMPLE
 from symphony_doctor.model.identity import Located
@@ -40,7 +41,6 @@ from symphony_doctor.model.jetstream import (
 )
 from symphony_doctor.model.log import NEW_META_GROUP, LogEvent, LogKind
 from symphony_doctor.model.server import Health, Running
-from symphony_doctor.repairs.actions.kept_streams import adopt
 from symphony_doctor.safety.gate import Gate
 from symphony_doctor.testing import (
     NOW,

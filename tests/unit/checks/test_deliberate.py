@@ -11,14 +11,14 @@ import pytest
 from msgspec.structs import replace
 
 from symphony_doctor.api import Cluster, Finding, Running, Seen, UiAnswer
-from symphony_doctor.changes.repair_options import RepairOptions
-from symphony_doctor.engine.diagnose import diagnose
-from symphony_doctor.engine.load import load_actions
-from symphony_doctor.engine.providers import BUILT_IN_ACTIONS
+from symphony_doctor.changes.session.repair_options import RepairOptions
+from symphony_doctor.diagnosis.engine.diagnose import diagnose
+from symphony_doctor.diagnosis.engine.load import load_actions
+from symphony_doctor.diagnosis.engine.providers import BUILT_IN_ACTIONS
 from symphony_doctor.model.instance import Instance
 from symphony_doctor.model.plan import Permit
 from symphony_doctor.model.report import Report
-from symphony_doctor.reports.text.screen import to_screen
+from symphony_doctor.output.reports.text.screen import to_screen
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.request import Request
 from symphony_doctor.testing import NOW, changed, healthy, installed_checks

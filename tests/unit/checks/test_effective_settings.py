@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from symphony_doctor.api import Disk, Health, Missing, Reason, Seen, Setting, Severity
-from symphony_doctor.engine.diagnose import diagnose
+from symphony_doctor.diagnosis.engine.diagnose import diagnose
 from symphony_doctor.model.effective import SettingOrigin, effective_settings
 from symphony_doctor.model.instance import Instance, Override
 from symphony_doctor.model.jetstream import Position

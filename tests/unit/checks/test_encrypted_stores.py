@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from symphony_doctor.api import SYSTEM_BUCKETS, Operation, Prediction, Reason, Seen
-from symphony_doctor.reports.stream_list import unknown_stream_lines
+from symphony_doctor.output.reports.stream_list import unknown_stream_lines
 from symphony_doctor.safety.only_copies import LostContent, OnlyCopy, lost_with
 from symphony_doctor.safety.prediction import PossibleLoss
 from symphony_doctor.testing import judge, judge_all

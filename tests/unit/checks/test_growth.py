@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.engine.explain import explain
-from symphony_doctor.engine.safeguard import safeguard
+from symphony_doctor.diagnosis.engine.explain import explain
+from symphony_doctor.diagnosis.engine.safeguard import safeguard
 from symphony_doctor.model.check import Check
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Seen

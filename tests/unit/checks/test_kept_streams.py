@@ -8,8 +8,8 @@ import pytest
 from msgspec.structs import replace
 
 from symphony_doctor.api import RestorePoint, Seen, Severity
-from symphony_doctor.bundles.pseudonyms import Pseudonyms
 from symphony_doctor.model.restore_points import marker_file_name
+from symphony_doctor.sources.bundles.pseudonyms import Pseudonyms
 from symphony_doctor.testing import USER, changed, healthy, judge
 
 from .judging import only, silent

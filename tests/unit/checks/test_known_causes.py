@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.engine.diagnose import diagnose
+from symphony_doctor.diagnosis.engine.diagnose import diagnose
 from symphony_doctor.formats.nats.known_errors import exact_error, known_errors
 from symphony_doctor.model.access import RefusedLogin
 from symphony_doctor.model.cluster import ONE_SAMPLE, Cluster

@@ -20,9 +20,9 @@ from symphony_doctor.api import (
     Seen,
     Severity,
 )
-from symphony_doctor.engine.diagnose import diagnose
+from symphony_doctor.diagnosis.engine.diagnose import diagnose
 from symphony_doctor.model.tls_files import Condition, TlsFile, TlsFiles
-from symphony_doctor.reports.text.screen import to_screen
+from symphony_doctor.output.reports.text.screen import to_screen
 from symphony_doctor.testing import NOW, changed, healthy, installed_checks, judge
 
 from .judging import only, silent, skipped

@@ -10,13 +10,13 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.derivation.node_files import read_nodes
-from symphony_doctor.errors import InputError
-from symphony_doctor.join.torn_members import has_meta_group, require_nothing_newer
+from symphony_doctor.changes.derivation.node_files import read_nodes
+from symphony_doctor.changes.join.torn_members import has_meta_group, require_nothing_newer
+from symphony_doctor.changes.nodes.shell import NodeShell
+from symphony_doctor.common.errors import InputError
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Missing, Reason
 from symphony_doctor.model.offers import carrying_options
-from symphony_doctor.operations.shell import NodeShell
 from symphony_doctor.safety.lost_machines import can_take_store_of, voters
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.testing import USER, healthy

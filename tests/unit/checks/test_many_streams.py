@@ -11,7 +11,7 @@ from symphony_doctor.checks.remedies import backups, identities, replacing, repl
 
 from symphony_doctor.api import Cluster, Remedy, StreamKey
 from symphony_doctor.legacy.commands import with_procedure
-from symphony_doctor.steps.render import RemedyRenderer
+from symphony_doctor.remedies.render import RemedyRenderer
 from symphony_doctor.testing import USER
 
 from .meta_groups import write_stream

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from symphony_doctor.engine.placements import placements_of
+from symphony_doctor.diagnosis.engine.placements import placements_of
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.jetstream import MetaView, Replica, StreamState

@@ -8,8 +8,8 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from symphony_doctor.api import Cluster, Finding, Seen, Severity
-from symphony_doctor.engine.diagnose import diagnose
-from symphony_doctor.reports.text.screen import to_screen
+from symphony_doctor.diagnosis.engine.diagnose import diagnose
+from symphony_doctor.output.reports.text.screen import to_screen
 from symphony_doctor.testing import changed, healthy, installed_checks
 
 from .judging import found

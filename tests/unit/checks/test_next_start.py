@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from symphony_doctor.api import Located, NatsConfig, Seen, Severity
-from symphony_doctor.engine.diagnose import diagnose
+from symphony_doctor.diagnosis.engine.diagnose import diagnose
 from symphony_doctor.model.command import Operation
 from symphony_doctor.model.evidence import NOT_ASKED
 from symphony_doctor.safety.gate import Gate

@@ -7,13 +7,13 @@ from msgspec.structs import replace
 from symphony_doctor.checks.remedies.starting import bring_up
 
 from symphony_doctor.api import Cluster, Missing, Reason, Running, Seen
-from symphony_doctor.engine.diagnose import diagnose
+from symphony_doctor.diagnosis.engine.diagnose import diagnose
 from symphony_doctor.model.instance import DeniedData, Instance, Invocation, UnitStart
 from symphony_doctor.model.jetstream import MetaView, Position, StoreLayout, UnusedStore
 from symphony_doctor.model.steps import ChangeOwner, CopyFiles, MakeDirectory, Move, MoveTorn, Pause, Start, Stop, Wait
+from symphony_doctor.remedies.rebuild import rebuild
 from symphony_doctor.safety.gate import Gate, RefusalKind
 from symphony_doctor.safety.store_damage import META_GROUP, StoreDamages
-from symphony_doctor.steps.rebuild import rebuild
 from symphony_doctor.testing import NOW, SYSTEM, USER, changed, healthy, installed_checks, judge
 
 from .judging import causes, only, silent, with_streams
@@ -147,7 +147,7 @@ def test_no_rebuild_of_a_server_that_has_the_only_copy_open():
 
 
 def test_js038_gives_no_empty_reason_if_something_else_than_the_store_prevents_the_rebuild(monkeypatch):
-    monkeypatch.setattr("symphony_doctor.steps.rebuild._start_loses_data", lambda *_: True)
+    monkeypatch.setattr("symphony_doctor.remedies.rebuild._start_loses_data", lambda *_: True)
     (remedy,) = only("JS038", torn(with_groups(), "node2", without_blocks=[JOBS])).remedies
     assert remedy.text.startswith("Do not restart node2 yet. Then: Repair the other problems")
 

@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from symphony_doctor.api import Cluster, Finding, Missing, Reason, Remedy, Running, Seen, Severity, Subject, check
-from symphony_doctor.engine.diagnose import diagnose
+from symphony_doctor.diagnosis.engine.diagnose import diagnose
 from symphony_doctor.model.steps import (
     BackupLocation,
     CopyConfiguration,

@@ -14,9 +14,9 @@ from symphony_doctor.legacy.commands import with_procedure
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.identity import Tier
 from symphony_doctor.model.server import Running
+from symphony_doctor.remedies.render import RemedyRenderer
+from symphony_doctor.remedies.surroundings import NatsCliAccess, Surroundings
 from symphony_doctor.safety.scaling import ONLY_ONE_REPLICA, scaling_refusal
-from symphony_doctor.steps.render import RemedyRenderer
-from symphony_doctor.steps.surroundings import NatsCliAccess, Surroundings
 from symphony_doctor.testing import NOW, SYSTEM, USER, changed, healthy, log, stream_state
 
 from .judging import jetstream_of, only

@@ -6,7 +6,7 @@ import pytest
 from symphony_doctor.checks.probe import oidc, probe
 
 from symphony_doctor.api import Missing, OidcProvider, ProbeClient, ProbeResults, ProbeStep, Reason, Seen, Severity
-from symphony_doctor.engine.run import CheckOutcome, run
+from symphony_doctor.diagnosis.engine.run import CheckOutcome, run
 from symphony_doctor.model.check import Check
 from symphony_doctor.testing import healthy, replace
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.changes.restarter import operation_for
+from symphony_doctor.changes.session.restarter import operation_for
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Operation
 from symphony_doctor.model.evidence import EvidenceState, Missing, Seen

@@ -8,8 +8,7 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.bundles.pseudonyms import Pseudonyms
-from symphony_doctor.engine.diagnose import diagnose
+from symphony_doctor.diagnosis.engine.diagnose import diagnose
 from symphony_doctor.formats.logs.complaints import HARMLESS
 from symphony_doctor.model.cluster import ONE_SAMPLE, Cluster, Kind
 from symphony_doctor.model.evidence import Seen
@@ -17,6 +16,7 @@ from symphony_doctor.model.finding import Severity, Subject
 from symphony_doctor.model.jetstream import StreamState
 from symphony_doctor.model.report import CheckStatus
 from symphony_doctor.model.server import Health
+from symphony_doctor.sources.bundles.pseudonyms import Pseudonyms
 from symphony_doctor.testing import NOW, USER, changed, healthy, installed_checks, without
 
 from .judging import found, only, silent, skipped, with_log, with_streams

@@ -4,7 +4,7 @@ import pytest
 from msgspec.structs import replace
 
 from symphony_doctor.api import Operation, Prediction, Seen
-from symphony_doctor.engine.diagnose import diagnose
+from symphony_doctor.diagnosis.engine.diagnose import diagnose
 from symphony_doctor.lab.identity import create_identity
 from symphony_doctor.safety.gate import Gate
 from symphony_doctor.testing import SYMPHONY, USER, changed, healthy, installed_checks

@@ -19,7 +19,7 @@ import pytest
 import trustme
 
 from symphony_doctor.cli.main import run
-from symphony_doctor.errors import InputError
+from symphony_doctor.common.errors import InputError
 from symphony_doctor.lab.identity import credentials
 from symphony_doctor.model.evidence import Missing, Reason
 from symphony_doctor.sources.logs.files import rotated_files

@@ -5,11 +5,11 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from symphony_doctor.api import Cluster, Missing, Reason, Seen
-from symphony_doctor.engine.diagnose import diagnose
+from symphony_doctor.changes.repairs.actions.dropped_pods import remove
+from symphony_doctor.diagnosis.engine.diagnose import diagnose
 from symphony_doctor.model.action import Refusal
 from symphony_doctor.model.kubernetes import StatefulSet
-from symphony_doctor.repairs.actions.dropped_pods import remove
-from symphony_doctor.reports.stopping import scaling_lines
+from symphony_doctor.output.reports.stopping import scaling_lines
 from symphony_doctor.safety.removal import RemovalPlan, Treatment, plan_removal
 from symphony_doctor.testing import changed, healthy, installed_checks, rebuilt
 from symphony_doctor.testing.parts import USER, stream_state

@@ -11,8 +11,8 @@ from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.finding import Remedy
 from symphony_doctor.model.identity import Tier
 from symphony_doctor.model.steps import Pause
-from symphony_doctor.steps.render import RemedyRenderer
-from symphony_doctor.steps.stream_edit import edit_stream
+from symphony_doctor.remedies.render import RemedyRenderer
+from symphony_doctor.remedies.stream_edit import edit_stream
 from symphony_doctor.testing import USER, healthy, stream_state
 
 from .judging import only

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from symphony_doctor.changes.repairs.actions.procedure import parameters_of, procedure
 from symphony_doctor.model.cluster import Cluster, HeldStream, Kind
 from symphony_doctor.model.command import Command, Operation
 from symphony_doctor.model.evidence import Evidence, EvidenceState, Missing, Seen
@@ -14,10 +15,9 @@ from symphony_doctor.model.jetstream import Assignment, MetaStore
 from symphony_doctor.model.raft import peer_id
 from symphony_doctor.model.rebuild import RebuildPart
 from symphony_doctor.model.steps import DeriveConfiguration, MoveAside, Start, Stop
-from symphony_doctor.repairs.actions.procedure import parameters_of, procedure
+from symphony_doctor.remedies import rebuild
 from symphony_doctor.safety.prediction import Danger, Prediction
 from symphony_doctor.safety.refusal import refusal_of_forecast
-from symphony_doctor.steps import rebuild
 from symphony_doctor.testing import changed, healthy, replace, without
 from symphony_doctor.testing.parts import log
 

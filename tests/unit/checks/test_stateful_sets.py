@@ -20,17 +20,17 @@ from symphony_doctor.api import (
     Severity,
     Start,
 )
-from symphony_doctor.engine.diagnose import diagnose
-from symphony_doctor.engine.gating import Gating
+from symphony_doctor.diagnosis.engine.diagnose import diagnose
+from symphony_doctor.diagnosis.engine.gating import Gating
 from symphony_doctor.model.instance import Instance
 from symphony_doctor.model.kubernetes import GoverningService, Rollout, StatefulSet
 from symphony_doctor.model.log import FatalLine, FatalReason
 from symphony_doctor.model.server import Health, Running
 from symphony_doctor.model.stateful_sets import has_never_had_quorum
-from symphony_doctor.reports.text.screen import to_screen
+from symphony_doctor.output.reports.text.screen import to_screen
+from symphony_doctor.remedies.containers import start_pod
 from symphony_doctor.safety.gate import Gate, RefusalKind
 from symphony_doctor.safety.rollouts import rollout_after_start
-from symphony_doctor.steps.containers import start_pod
 from symphony_doctor.testing import NOW, changed, healthy, installed_checks, judge
 from symphony_doctor.testing.parts import log
 from symphony_doctor.workflows.fix.restarts import effective_operation, restarts_for

@@ -15,21 +15,21 @@ import pytest
 from msgspec.structs import replace
 
 from symphony_doctor.api import Operation, Prediction
-from symphony_doctor.changes.access import RepairAccess
-from symphony_doctor.changes.repair_options import RepairOptions
-from symphony_doctor.changes.session import ConfirmedChange
-from symphony_doctor.changes.system_access import KeyPlan
-from symphony_doctor.engine.diagnose import diagnose
+from symphony_doctor.changes.nodes.shell import NodeFailed, NodeShell
+from symphony_doctor.changes.repairs import verification
+from symphony_doctor.changes.repairs.actions import procedure as actions
+from symphony_doctor.changes.repairs.actions.procedure import parameters_of, procedure
+from symphony_doctor.changes.repairs.step_io import StepIO
+from symphony_doctor.changes.session.access import RepairAccess
+from symphony_doctor.changes.session.repair_options import RepairOptions
+from symphony_doctor.changes.session.session import ConfirmedChange
+from symphony_doctor.changes.session.system_access import KeyPlan
+from symphony_doctor.diagnosis.engine.diagnose import diagnose
 from symphony_doctor.model.action import RepairFailed, RepairRefused
 from symphony_doctor.model.finding import Remedy
 from symphony_doctor.model.plan import PlannedStep, RepairPlan, StepVerdict
 from symphony_doctor.model.restore_points import UNFINISHED_COPY
 from symphony_doctor.model.steps import CopyFiles, MoveAside
-from symphony_doctor.operations.shell import NodeFailed, NodeShell
-from symphony_doctor.repairs import verification
-from symphony_doctor.repairs.actions import procedure as actions
-from symphony_doctor.repairs.actions.procedure import parameters_of, procedure
-from symphony_doctor.repairs.step_io import StepIO
 from symphony_doctor.safety.prediction import Danger
 from symphony_doctor.sources.files.file_system import LOCAL
 from symphony_doctor.sources.node.directory import NodeDirectory

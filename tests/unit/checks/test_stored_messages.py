@@ -20,8 +20,8 @@ from symphony_doctor.api import (
     StoredCopies,
     StoredCopy,
 )
-from symphony_doctor.engine.diagnose import diagnose
-from symphony_doctor.engine.providers import BUILT_IN_ORIGIN
+from symphony_doctor.diagnosis.engine.diagnose import diagnose
+from symphony_doctor.diagnosis.engine.providers import BUILT_IN_ORIGIN
 from symphony_doctor.model.report import CheckStatus
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.request import Request, Verification

@@ -9,8 +9,8 @@ import pytest
 from msgspec.structs import replace
 
 from symphony_doctor.api import Cluster, Delivery, Missing, Reason, Responder, Seen, Severity
-from symphony_doctor.bundles.pseudonyms import Pseudonyms
 from symphony_doctor.model.subjects import covers, overlap
+from symphony_doctor.sources.bundles.pseudonyms import Pseudonyms
 from symphony_doctor.testing import SYMPHONY, USER, changed, healthy
 
 from .judging import jetstream_of, only, silent, skipped, with_log

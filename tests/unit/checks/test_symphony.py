@@ -22,7 +22,7 @@ from symphony_doctor.api import (
     Seen,
     Setting,
 )
-from symphony_doctor.engine.diagnose import diagnose
+from symphony_doctor.diagnosis.engine.diagnose import diagnose
 from symphony_doctor.model.certificate import PortCertificate
 from symphony_doctor.model.instance import Instance
 from symphony_doctor.model.load_balancer import Service

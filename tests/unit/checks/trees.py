@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 from unittest.mock import patch
 
-from symphony_doctor.assemble import RunScope, assemble
+from symphony_doctor.diagnosis.assemble import RunScope, assemble
 from symphony_doctor.lab.identity import LabIdentity, create_identity, create_user_account
 from symphony_doctor.lab.layout import NodeAddress, write_node
 from symphony_doctor.model.cluster import Cluster

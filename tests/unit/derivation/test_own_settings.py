@@ -7,18 +7,18 @@ from pathlib import Path
 
 import pytest
 
-from symphony_doctor.derivation.difference import difference
-from symphony_doctor.derivation.nats_model import PeerFile, settings_of
-from symphony_doctor.derivation.node_files import NodeConfiguration, plan_nodes, read_config
-from symphony_doctor.derivation.own_settings import kind_of
-from symphony_doctor.derivation.rebuilding import derived_text
-from symphony_doctor.errors import InputError
+from symphony_doctor.changes.derivation.difference import difference
+from symphony_doctor.changes.derivation.nats_model import PeerFile, settings_of
+from symphony_doctor.changes.derivation.node_files import NodeConfiguration, plan_nodes, read_config
+from symphony_doctor.changes.derivation.own_settings import kind_of
+from symphony_doctor.changes.derivation.rebuilding import derived_text
+from symphony_doctor.changes.nodes.shell import NodeShell
+from symphony_doctor.common.errors import InputError
 from symphony_doctor.formats.nats.config import parse, problems
 from symphony_doctor.formats.nats.config.option_kinds import BLOCKS, TOP
 from symphony_doctor.formats.nats.settings import canonical_key
 from symphony_doctor.lab.identity import create_identity
 from symphony_doctor.model.steps import DamagedFile, DeriveConfiguration
-from symphony_doctor.operations.shell import NodeShell
 from symphony_doctor.sources.node.directory import NodeDirectory
 
 NATS = "nats.config"

@@ -13,17 +13,17 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.derivation.rebuilding import derive_files
-from symphony_doctor.engine.diagnose import diagnose
+from symphony_doctor.changes.derivation.rebuilding import derive_files
+from symphony_doctor.changes.nodes.shell import NodeShell
+from symphony_doctor.diagnosis.engine.diagnose import diagnose
 from symphony_doctor.formats.nats.nkey import NkeyKind, create_seed
 from symphony_doctor.lab.identity import create_identity, sign_all
 from symphony_doctor.lab.layout import nats_config
 from symphony_doctor.model.action import RepairRefused
 from symphony_doctor.model.steps import DeriveConfiguration
-from symphony_doctor.operations.shell import NodeShell
+from symphony_doctor.remedies.rebuild import rebuild
+from symphony_doctor.remedies.render import RemedyRenderer
 from symphony_doctor.sources.node.directory import NodeDirectory
-from symphony_doctor.steps.rebuild import rebuild
-from symphony_doctor.steps.render import RemedyRenderer
 from symphony_doctor.testing import installed_checks
 from tests.measure.following.entries import FORMATS, draw_change
 from tests.unit.checks.trees import Tree

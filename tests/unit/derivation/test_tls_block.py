@@ -5,13 +5,13 @@ import os
 
 import pytest
 
-from symphony_doctor.derivation.nats_model import settings_of
-from symphony_doctor.derivation.rebuilding import derive_files
-from symphony_doctor.engine.diagnose import diagnose
+from symphony_doctor.changes.derivation.nats_model import settings_of
+from symphony_doctor.changes.derivation.rebuilding import derive_files
+from symphony_doctor.changes.nodes.shell import NodeShell
+from symphony_doctor.changes.repairs.plan import first_remedy
+from symphony_doctor.diagnosis.engine.diagnose import diagnose
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.steps import DeriveConfiguration
-from symphony_doctor.operations.shell import NodeShell
-from symphony_doctor.repairs.plan import first_remedy
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.testing import installed_checks
 from tests.unit.checks.trees import Tree

@@ -11,10 +11,10 @@ import pytest
 import trustme
 from msgspec.structs import replace
 
-from symphony_doctor.derivation.tls_files import CertificateNeeded, ConfiguredNode, tls_copies
+from symphony_doctor.changes.derivation.tls_files import CertificateNeeded, ConfiguredNode, tls_copies
+from symphony_doctor.changes.nodes.files import install
+from symphony_doctor.changes.nodes.shell import NodeShell
 from symphony_doctor.formats.certificates import MISMATCH, pair_flaw
-from symphony_doctor.operations.files import install
-from symphony_doctor.operations.shell import NodeShell
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.remote.script import DEFINE_PUBLIC_KEY
 

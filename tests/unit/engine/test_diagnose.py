@@ -1,7 +1,7 @@
 from __future__ import annotations
 
 from symphony_doctor import __version__
-from symphony_doctor.engine.diagnose import diagnose
+from symphony_doctor.diagnosis.engine.diagnose import diagnose
 from symphony_doctor.model.cluster import Kind
 from symphony_doctor.model.evidence import EvidenceState, Missing
 from symphony_doctor.model.report import CheckStatus, NodeCoverage

@@ -10,12 +10,12 @@ from typing import Any
 import pytest
 
 from symphony_doctor import api
-from symphony_doctor.engine.diagnose import diagnose
-from symphony_doctor.engine.load import load_actions
-from symphony_doctor.engine.providers import directory_provider
-from symphony_doctor.engine.run import CheckOutcome
+from symphony_doctor.changes.repairs.actions.procedure import is_procedure
+from symphony_doctor.diagnosis.engine.diagnose import diagnose
+from symphony_doctor.diagnosis.engine.load import load_actions
+from symphony_doctor.diagnosis.engine.providers import directory_provider
+from symphony_doctor.diagnosis.engine.run import CheckOutcome
 from symphony_doctor.model.command import paste_lines
-from symphony_doctor.repairs.actions.procedure import is_procedure
 from symphony_doctor.testing import checks_in, healthy, judge, read_directories, replace
 
 VERSION_1 = "API_VERSION = 1"

@@ -6,12 +6,12 @@ from itertools import permutations
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.engine.explain import explain, finding_id
-from symphony_doctor.engine.run import CheckOutcome, run
+from symphony_doctor.diagnosis.engine.explain import explain, finding_id
+from symphony_doctor.diagnosis.engine.run import CheckOutcome, run
 from symphony_doctor.model.check import Because, Same
 from symphony_doctor.model.finding import EvidenceEntry, Finding, Severity, Subject
 from symphony_doctor.model.report import ReportedFinding
-from symphony_doctor.reports.json_v1 import schema
+from symphony_doctor.output.reports.json_v1 import schema
 from symphony_doctor.testing.growth import instructions
 
 from .builder import CLUSTER, check, finding, saying

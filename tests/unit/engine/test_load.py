@@ -9,8 +9,14 @@ from pathlib import Path
 import pytest
 
 from symphony_doctor import api
-from symphony_doctor.engine.load import LoadedChecks, LoadFailure, load
-from symphony_doctor.engine.providers import BUILT_IN_ORIGIN, GROUP, Provider, directory_provider, installed_providers
+from symphony_doctor.diagnosis.engine.load import LoadedChecks, LoadFailure, load
+from symphony_doctor.diagnosis.engine.providers import (
+    BUILT_IN_ORIGIN,
+    GROUP,
+    Provider,
+    directory_provider,
+    installed_providers,
+)
 
 CHECK_SOURCE = '''
 from symphony_doctor.api import Kind, Severity, check

@@ -10,16 +10,16 @@ import pytest
 from msgspec.structs import replace
 
 from symphony_doctor.cli.exit_status import exit_status
-from symphony_doctor.engine.diagnose import diagnose
-from symphony_doctor.engine.mute import mute
+from symphony_doctor.diagnosis.engine.diagnose import diagnose
+from symphony_doctor.diagnosis.engine.mute import mute
 from symphony_doctor.model.check import Check, Parameter
 from symphony_doctor.model.finding import Finding, Severity, Subject
 from symphony_doctor.model.judging import Judging, Mute, Threshold
 from symphony_doctor.model.report import CheckResult, CheckStatus, MuteState, NodeCoverage, Report, ReportedFinding
-from symphony_doctor.reports import FORMATS
-from symphony_doctor.reports.baseline import narrow_to_baseline_changes
-from symphony_doctor.reports.comparison import compare
-from symphony_doctor.reports.json_v1 import convert, schema
+from symphony_doctor.output.reports import FORMATS
+from symphony_doctor.output.reports.baseline import narrow_to_baseline_changes
+from symphony_doctor.output.reports.comparison import compare
+from symphony_doctor.output.reports.json_v1 import convert, schema
 from symphony_doctor.testing import healthy
 
 from . import builder

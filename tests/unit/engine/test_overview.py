@@ -5,9 +5,9 @@ from collections.abc import Callable
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.engine.moments import moments_of
-from symphony_doctor.engine.overview import overview_of
-from symphony_doctor.engine.placements import placements_of
+from symphony_doctor.diagnosis.engine.moments import moments_of
+from symphony_doctor.diagnosis.engine.overview import overview_of
+from symphony_doctor.diagnosis.engine.placements import placements_of
 from symphony_doctor.model.cluster import Cluster, Kind, Node
 from symphony_doctor.model.evidence import EvidenceState, Missing, Seen
 from symphony_doctor.model.jetstream import Replica, StreamState
@@ -15,7 +15,7 @@ from symphony_doctor.model.log import LogEvent, LogKind
 from symphony_doctor.model.overview import CopyState, MomentKind, NodeState, Overview, RouteState
 from symphony_doctor.model.raft import peer_id
 from symphony_doctor.model.server import Running
-from symphony_doctor.reports.html.timeline import MOMENT_WORDS
+from symphony_doctor.output.reports.html.timeline import MOMENT_WORDS
 from symphony_doctor.testing import NOW, changed, healthy, log, without
 
 DOWN = Seen(Running(up=False, how="refuses connections"), "node3:4222")

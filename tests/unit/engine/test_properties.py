@@ -3,8 +3,8 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from symphony_doctor.engine.explain import explain
-from symphony_doctor.engine.run import CheckOutcome
+from symphony_doctor.diagnosis.engine.explain import explain
+from symphony_doctor.diagnosis.engine.run import CheckOutcome
 from symphony_doctor.model.check import Because, Same
 from symphony_doctor.model.finding import EvidenceEntry, Finding, Severity, Subject
 from symphony_doctor.model.report import CheckResult, CheckStatus

@@ -12,9 +12,9 @@ from unittest import mock
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.engine import isolation
-from symphony_doctor.engine import run as module
-from symphony_doctor.engine.run import CheckOutcome, run
+from symphony_doctor.diagnosis.engine import isolation
+from symphony_doctor.diagnosis.engine import run as module
+from symphony_doctor.diagnosis.engine.run import CheckOutcome, run
 from symphony_doctor.model.check import Check, Parameter
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import EvidenceState, Missing
@@ -210,7 +210,7 @@ def test_a_check_that_never_returns_is_left_behind(monkeypatch: pytest.MonkeyPat
 
 def test_a_check_that_works_for_ever_is_left_behind(monkeypatch: pytest.MonkeyPatch) -> None:
     # on a busy machine, the limit by the clock would come first
-    monkeypatch.setattr("symphony_doctor.engine.isolation.PATIENCE", 600)
+    monkeypatch.setattr("symphony_doctor.diagnosis.engine.isolation.PATIENCE", 600)
     stopped = False
 
     def function(_cluster: Cluster) -> Iterator[Finding | Gap]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from symphony_doctor.engine.diagnose import diagnose
+from symphony_doctor.diagnosis.engine.diagnose import diagnose
 from symphony_doctor.legacy.commands import to_typed_steps
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Command, Operation

@@ -2,8 +2,8 @@ from __future__ import annotations
 
 import pytest
 
-from symphony_doctor.engine.select import select
-from symphony_doctor.errors import UnknownCode, UsageError
+from symphony_doctor.common.errors import UnknownCode, UsageError
+from symphony_doctor.diagnosis.engine.select import select
 
 from .builder import check
 

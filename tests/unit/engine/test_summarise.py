@@ -8,18 +8,18 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.engine.diagnose import diagnose
-from symphony_doctor.engine.summarise import summarise
+from symphony_doctor.diagnosis.engine.diagnose import diagnose
+from symphony_doctor.diagnosis.engine.summarise import summarise
 from symphony_doctor.model.check import Because, Check, Same
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.finding import Finding, Remedy, Severity, Subject
 from symphony_doctor.model.judging import Judging, Mute
 from symphony_doctor.model.report import MuteState, Report
 from symphony_doctor.model.steps import Inspect, Nats, Restart
-from symphony_doctor.reports import FORMATS
-from symphony_doctor.reports.baseline import narrow_to_baseline_changes
-from symphony_doctor.reports.comparison import compare
-from symphony_doctor.reports.json_v1 import ReportV1, convert
+from symphony_doctor.output.reports import FORMATS
+from symphony_doctor.output.reports.baseline import narrow_to_baseline_changes
+from symphony_doctor.output.reports.comparison import compare
+from symphony_doctor.output.reports.json_v1 import ReportV1, convert
 from symphony_doctor.testing import healthy
 
 from .builder import check, finding, saying

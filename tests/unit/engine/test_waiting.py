@@ -7,9 +7,9 @@ import asyncio
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.engine.diagnose import diagnose
-from symphony_doctor.engine.run import CheckOutcome
-from symphony_doctor.engine.waiting import SETTLING_SECONDS, seconds_until_futile, without_repeated_waits
+from symphony_doctor.diagnosis.engine.diagnose import diagnose
+from symphony_doctor.diagnosis.engine.run import CheckOutcome
+from symphony_doctor.diagnosis.engine.waiting import SETTLING_SECONDS, seconds_until_futile, without_repeated_waits
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.finding import Remedy, Severity
 from symphony_doctor.model.steps import Stop, Wait

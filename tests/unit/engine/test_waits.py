@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.engine.waits import with_waits
+from symphony_doctor.diagnosis.engine.waits import with_waits
 from symphony_doctor.model.finding import Blocker, Remedy, Severity, remedy_from_advice, with_blocker
 from tests.unit.reports import builder
 

@@ -16,7 +16,7 @@ from hypothesis import strategies as st
 
 from symphony_doctor.formats.secrets import find as secret_values
 from symphony_doctor.formats.secrets.detector import detect
-from symphony_doctor.secrets.redaction import Secrets
+from symphony_doctor.formats.secrets.redaction import Secrets
 
 FOLDER = Path(__file__).parent / "free_text"
 SECRETS = (FOLDER / "secrets.txt").read_text("utf-8").replace("·", "").splitlines()

@@ -17,9 +17,9 @@ from symphony_doctor.formats.nats.config.known_values import OPTIONS
 from symphony_doctor.formats.nats.config.option_kinds import BLOCKS, RESOLVER, TOP
 from symphony_doctor.formats.nats.settings import nats_settings
 from symphony_doctor.formats.secrets.harmless import Rule, SettingGroup, Shape, is_key_name, is_variable_name, shown
+from symphony_doctor.formats.secrets.redaction import Secrets
 from symphony_doctor.model.configuration import Setting
 from symphony_doctor.model.identity import Flaw
-from symphony_doctor.secrets.redaction import Secrets
 
 SEED = nkey.create_seed(nkey.NkeyKind.ACCOUNT)
 KEY = nkey.public_of_seed(SEED)

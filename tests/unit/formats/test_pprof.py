@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from symphony_doctor.bundles.files import BundleFile
-from symphony_doctor.bundles.write import clean
 from symphony_doctor.formats.nats.nkey import NkeyKind, create_seed
 from symphony_doctor.formats.pprof import texts_of
+from symphony_doctor.sources.bundles.files import BundleFile
+from symphony_doctor.sources.bundles.write import clean
 from symphony_doctor.workflows.diagnose import new_secrets
 
 

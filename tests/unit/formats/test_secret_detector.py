@@ -12,15 +12,15 @@ from urllib.parse import quote
 import pytest
 from click.testing import CliRunner
 
-from symphony_doctor.bundles.files import BundleFile
-from symphony_doctor.bundles.manifest import MANIFEST, Manifest, entry_of, read_manifest, to_json
-from symphony_doctor.bundles.write import pack
 from symphony_doctor.cli.main import cli
 from symphony_doctor.formats.nats.nkey import NkeyKind, encode_seed, public_of_seed
 from symphony_doctor.formats.secrets import detector as secret_detector
 from symphony_doctor.formats.secrets import find as secret_values
 from symphony_doctor.formats.secrets.detector import Suspicion, detect
-from symphony_doctor.secrets.redaction import Secrets
+from symphony_doctor.formats.secrets.redaction import Secrets
+from symphony_doctor.sources.bundles.files import BundleFile
+from symphony_doctor.sources.bundles.manifest import MANIFEST, Manifest, entry_of, read_manifest, to_json
+from symphony_doctor.sources.bundles.write import pack
 
 FOLDER = Path(__file__).parent / "free_text"
 SECRETS = [

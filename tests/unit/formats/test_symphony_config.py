@@ -15,8 +15,8 @@ from symphony_doctor.formats.nats import jwt_make, nkey
 from symphony_doctor.formats.nats.jwt import decode
 from symphony_doctor.formats.nats.nkey import NkeyKind
 from symphony_doctor.formats.position import FilePosition, FormatError
+from symphony_doctor.formats.secrets.redaction import Secrets
 from symphony_doctor.formats.symphony_config import ParsedSetting, ParsedSymphonyConfig, parse
-from symphony_doctor.secrets.redaction import Secrets
 
 FILE = "symphony.config"
 NOW = 1_795_541_831

@@ -9,23 +9,23 @@ from datetime import UTC, datetime
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.backup.restore.plan import RestoreSelection
-from symphony_doctor.backup.stream_copy import save_stream
-from symphony_doctor.changes.access import RepairAccess, temporary_user
+from symphony_doctor.changes.backup.restore.plan import RestoreSelection
+from symphony_doctor.changes.backup.stream_copy import save_stream
+from symphony_doctor.changes.jetstream import login, snapshots
+from symphony_doctor.changes.jetstream.client import JetStreamClient
+from symphony_doctor.changes.jetstream.errors import RequestFailed
+from symphony_doctor.changes.jetstream.scaling import scale
+from symphony_doctor.changes.repairs.actions.streams import set_replicas
+from symphony_doctor.changes.repairs.executor import Executor
+from symphony_doctor.changes.repairs.plan import make_plan
+from symphony_doctor.changes.session.access import RepairAccess, temporary_user
 from symphony_doctor.formats.backup_manifest import MANIFEST, BackupManifest, SavedAccount
 from symphony_doctor.formats.nats import nkey
-from symphony_doctor.jetstream import login, snapshots
-from symphony_doctor.jetstream.client import JetStreamClient
-from symphony_doctor.jetstream.errors import RequestFailed
-from symphony_doctor.jetstream.scaling import scale
 from symphony_doctor.model.action import Access
 from symphony_doctor.model.cluster import HeldStream
 from symphony_doctor.model.finding import Finding, Remedy, Severity, Subject
 from symphony_doctor.model.plan import StepVerdict
 from symphony_doctor.model.report import ReportedFinding
-from symphony_doctor.repairs.actions.streams import set_replicas
-from symphony_doctor.repairs.executor import Executor
-from symphony_doctor.repairs.plan import make_plan
 from symphony_doctor.safety.ledger import settings_changed
 from symphony_doctor.sources.backups import Backup, open_backup
 from symphony_doctor.testing import changed, healthy

@@ -5,9 +5,9 @@ from itertools import pairwise
 
 import pytest
 
-from symphony_doctor.jetstream.client import JetStreamClient
-from symphony_doctor.jetstream.concurrency import first_election
-from symphony_doctor.jetstream.scaling import scale
+from symphony_doctor.changes.jetstream.client import JetStreamClient
+from symphony_doctor.changes.jetstream.concurrency import first_election
+from symphony_doctor.changes.jetstream.scaling import scale
 from tests.support import virtual_time
 from tests.support.fake_jetstream import NAME, FakeServers
 

@@ -2,8 +2,8 @@
 
 import pytest
 
-from symphony_doctor.jetstream import evacuation
-from symphony_doctor.jetstream.client import JetStreamClient
+from symphony_doctor.changes.jetstream import evacuation
+from symphony_doctor.changes.jetstream.client import JetStreamClient
 from symphony_doctor.model.raft import peer_id
 from symphony_doctor.model.scaling_mark import ScalingNote, scaling_note_of, with_scaling_note
 from tests.support import virtual_time

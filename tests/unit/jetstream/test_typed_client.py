@@ -5,14 +5,14 @@ import json
 
 import pytest
 
+from symphony_doctor.changes.jetstream.client import JetStreamClient
+from symphony_doctor.changes.jetstream.errors import Code, RequestFailed, RequestUncertain
+from symphony_doctor.changes.jetstream.leadership import move_leader
+from symphony_doctor.changes.jetstream.resolvers import look_up
+from symphony_doctor.changes.jetstream.snapshots import SnapshotHeader, upload
+from symphony_doctor.changes.repairs.action_requests import ActionRequests
 from symphony_doctor.formats.nats.api_responses import ListPage
-from symphony_doctor.jetstream.client import JetStreamClient
-from symphony_doctor.jetstream.errors import Code, RequestFailed, RequestUncertain
-from symphony_doctor.jetstream.leadership import move_leader
-from symphony_doctor.jetstream.resolvers import look_up
-from symphony_doctor.jetstream.snapshots import SnapshotHeader, upload
 from symphony_doctor.model.action import RepairFailed, RepairUncertain
-from symphony_doctor.repairs.action_requests import ActionRequests
 from tests.support.fake_jetstream import CONFIG, NAME, FakeServers, refusal
 from tests.support.virtual_time import run
 

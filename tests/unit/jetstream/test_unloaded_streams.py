@@ -2,12 +2,12 @@
 
 import pytest
 
-from symphony_doctor.jetstream.client import JetStreamClient
-from symphony_doctor.jetstream.errors import RequestFailed
-from symphony_doctor.jetstream.ledger import Ledger, Servers, take_record
-from symphony_doctor.jetstream.server_reports import StreamRecord
-from symphony_doctor.join.memory import back_up_frozen_stream
-from symphony_doctor.join.replicas import existing_stream_names
+from symphony_doctor.changes.jetstream.client import JetStreamClient
+from symphony_doctor.changes.jetstream.errors import RequestFailed
+from symphony_doctor.changes.jetstream.ledger import Ledger, Servers, take_record
+from symphony_doctor.changes.jetstream.server_reports import StreamRecord
+from symphony_doctor.changes.join.memory import back_up_frozen_stream
+from symphony_doctor.changes.join.replicas import existing_stream_names
 from symphony_doctor.safety.ledger import DifferenceKind
 from symphony_doctor.testing.parts import USER
 from tests.support.fake_jetstream import CONFIG, NAME, FakeServers

@@ -12,12 +12,12 @@ from unittest.mock import Mock
 
 import pytest
 
-from symphony_doctor.changes.access import RepairAccess
+from symphony_doctor.changes.nodes import files
+from symphony_doctor.changes.nodes.shell import NodeFailed, NodeShell, local_shell
+from symphony_doctor.changes.repairs.step_io import StepIO
+from symphony_doctor.changes.session.access import RepairAccess
 from symphony_doctor.model.action import RepairFailed, RepairRefused, RepairUncertain
-from symphony_doctor.operations import files
-from symphony_doctor.operations.shell import NodeFailed, NodeShell, local_shell
-from symphony_doctor.repairs.step_io import StepIO
-from symphony_doctor.scripts import script
+from symphony_doctor.remedies.scripts import script
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.remote.host import SshHost
 from symphony_doctor.testing import healthy

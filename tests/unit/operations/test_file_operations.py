@@ -17,7 +17,13 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.join.state import restore_missing
+from symphony_doctor.changes.join.state import restore_missing
+from symphony_doctor.changes.nodes import copy_marker, files
+from symphony_doctor.changes.nodes.copy_marker import CopyMarker
+from symphony_doctor.changes.nodes.places import locate
+from symphony_doctor.changes.nodes.shell import NodeFailed, NodeShell
+from symphony_doctor.changes.repairs.actions._procedure_preflight import require_feasible
+from symphony_doctor.changes.repairs.actions._procedure_steps import execute_step
 from symphony_doctor.model.action import RepairRefused
 from symphony_doctor.model.blocks import blocks_of
 from symphony_doctor.model.command import paste_lines, shell_line
@@ -33,16 +39,10 @@ from symphony_doctor.model.steps import (
     MoveAside,
     MoveTorn,
 )
-from symphony_doctor.operations import copy_marker, files
-from symphony_doctor.operations.copy_marker import CopyMarker
-from symphony_doctor.operations.places import locate
-from symphony_doctor.operations.shell import NodeFailed, NodeShell
-from symphony_doctor.repairs.actions._procedure_preflight import require_feasible
-from symphony_doctor.repairs.actions._procedure_steps import execute_step
+from symphony_doctor.remedies import file_commands, links_and_mounts, manual_changes
+from symphony_doctor.remedies.file_commands import CommandArguments, FileCommand
+from symphony_doctor.remedies.render import RemedyRenderer
 from symphony_doctor.sources.node.directory import NodeDirectory
-from symphony_doctor.steps import file_commands, links_and_mounts, manual_changes
-from symphony_doctor.steps.file_commands import CommandArguments, FileCommand
-from symphony_doctor.steps.render import RemedyRenderer
 from symphony_doctor.testing import healthy
 from tests.support.shell_tools import TOOLS, install_tools
 

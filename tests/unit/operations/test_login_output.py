@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from symphony_doctor.changes.remote_lock import locked_remotely
-from symphony_doctor.errors import LockedError
-from symphony_doctor.operations import files
-from symphony_doctor.operations.shell import NodeFailed, NodeShell
+from symphony_doctor.changes.nodes import files
+from symphony_doctor.changes.nodes.shell import NodeFailed, NodeShell
+from symphony_doctor.changes.session.remote_lock import locked_remotely
+from symphony_doctor.common.errors import LockedError
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.remote.host import SshHost
 from tests.support import sshd

@@ -1,4 +1,4 @@
-"""Only ``operations`` changes a node, and only ``scripts`` has shell code that changes a file."""
+"""Only ``changes.nodes`` changes a node, and only ``scripts`` has shell code that changes a file."""
 
 from __future__ import annotations
 
@@ -16,8 +16,8 @@ PACKAGE = Path(symphony_doctor.__file__).parent
 CHECKS = Path(__file__).parents[3] / "checks"
 
 MAY_RUN = {
-    "changes/remote_lock.py": "its lock file is not a file of the node",
-    "repairs/step_io.py": "it passes the commands of a third party's action on",
+    "changes/session/remote_lock.py": "its lock file is not a file of the node",
+    "changes/repairs/step_io.py": "it passes the commands of a third party's action on",
 }
 
 CHANGE = re.compile(
@@ -59,7 +59,7 @@ def has_own_change(source: str) -> bool:
 
 
 def test_only_operations_change_a_node() -> None:
-    running = {name for name, source in modules() if runs_programs(source) and not name.startswith("operations/")}
+    running = {name for name, source in modules() if runs_programs(source) and not name.startswith("changes/nodes/")}
     assert running == MAY_RUN.keys()
 
 

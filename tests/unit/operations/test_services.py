@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from symphony_doctor.operations import services
-from symphony_doctor.operations.shell import NodeFailed, NodeShell
+from symphony_doctor.changes.nodes import services
+from symphony_doctor.changes.nodes.shell import NodeFailed, NodeShell
 from symphony_doctor.sources.node.directory import NodeDirectory
 
 

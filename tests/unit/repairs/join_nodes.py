@@ -6,11 +6,11 @@ import asyncio
 import os
 from pathlib import Path
 
-from symphony_doctor.derivation.node_files import PlannedNode, plan_nodes, read_nodes
+from symphony_doctor.changes.derivation.node_files import PlannedNode, plan_nodes, read_nodes
+from symphony_doctor.changes.nodes.shell import NodeShell
 from symphony_doctor.lab import layout
 from symphony_doctor.lab.identity import LabIdentity, create_identity
 from symphony_doctor.lab.layout import NodeAddress
-from symphony_doctor.operations.shell import NodeShell
 from symphony_doctor.sources.node.directory import NodeDirectory
 
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-from symphony_doctor.changes.remote_lock import locked_remotely
-from symphony_doctor.operations.shell import NodeShell
+from symphony_doctor.changes.nodes.shell import NodeShell
+from symphony_doctor.changes.session.remote_lock import locked_remotely
 from symphony_doctor.sources.node.directory import NodeDirectory
 
 

@@ -11,7 +11,8 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.changes.access import USER_LIFETIME_SECONDS, RepairAccess, log_in
+from symphony_doctor.changes.nodes.shell import NodeShell
+from symphony_doctor.changes.session.access import USER_LIFETIME_SECONDS, RepairAccess, log_in
 from symphony_doctor.formats.nats import jwt, nkey
 from symphony_doctor.lab.identity import create_identity, credentials
 from symphony_doctor.lab.layout import write_private
@@ -19,7 +20,6 @@ from symphony_doctor.model.action import Access, RepairRefused
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.identity import SeedReference
-from symphony_doctor.operations.shell import NodeShell
 from symphony_doctor.sources.nats.credentials import by_account, creds_file
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.testing import changed, healthy

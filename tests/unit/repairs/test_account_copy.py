@@ -8,12 +8,12 @@ from pathlib import Path
 
 import pytest
 
-from symphony_doctor.changes.access import RepairAccess
-from symphony_doctor.changes.session import ConfirmedChange
+from symphony_doctor.changes.repairs.actions.accounts import copy
+from symphony_doctor.changes.repairs.step_io import StepIO
+from symphony_doctor.changes.session.access import RepairAccess
+from symphony_doctor.changes.session.session import ConfirmedChange
 from symphony_doctor.model.action import ActionStep, RepairRefused
 from symphony_doctor.model.finding import Risk
-from symphony_doctor.repairs.actions.accounts import copy
-from symphony_doctor.repairs.step_io import StepIO
 from tests.support.sessions import FakeSession
 
 PARAMETERS = (("digest", sha256(b"copied").hexdigest()), ("account", "A"), ("trusted", "O"))

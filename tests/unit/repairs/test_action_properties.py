@@ -7,21 +7,21 @@ from unittest.mock import AsyncMock, create_autospec
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.changes.access import RepairAccess
-from symphony_doctor.changes.repair_options import RepairOptions
-from symphony_doctor.changes.session import ConfirmedChange
-from symphony_doctor.engine.load import load_actions
-from symphony_doctor.engine.providers import BUILT_IN_ACTIONS
+from symphony_doctor.changes.nodes.shell import NodeShell
+from symphony_doctor.changes.repairs.batching import batches
+from symphony_doctor.changes.repairs.executor import Executor
+from symphony_doctor.changes.repairs.history import history
+from symphony_doctor.changes.repairs.plan import steps_of
+from symphony_doctor.changes.repairs.scaling_guard import ScalingGuard
+from symphony_doctor.changes.session.access import RepairAccess
+from symphony_doctor.changes.session.repair_options import RepairOptions
+from symphony_doctor.changes.session.session import ConfirmedChange
+from symphony_doctor.diagnosis.engine.load import load_actions
+from symphony_doctor.diagnosis.engine.providers import BUILT_IN_ACTIONS
 from symphony_doctor.model.action import Action, ActionStep
 from symphony_doctor.model.finding import Finding, Remedy, Risk, Severity, Subject
 from symphony_doctor.model.plan import Permit, PlannedStep, RepairPlan, StepOutcome, StepVerdict
 from symphony_doctor.model.report import ReportedFinding
-from symphony_doctor.operations.shell import NodeShell
-from symphony_doctor.repairs.batching import batches
-from symphony_doctor.repairs.executor import Executor
-from symphony_doctor.repairs.history import history
-from symphony_doctor.repairs.plan import steps_of
-from symphony_doctor.repairs.scaling_guard import ScalingGuard
 from symphony_doctor.safety.gate import RefusalKind
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.request import Request

@@ -8,10 +8,10 @@ import pytest
 from msgspec.structs import replace
 
 from symphony_doctor.api import Refusal, RestorePoint, Running, Seen
-from symphony_doctor.changes.session import ConfirmedChange
+from symphony_doctor.changes.nodes.shell import NodeShell
+from symphony_doctor.changes.repairs.actions.kept_streams import adopt, compare, restore
+from symphony_doctor.changes.session.session import ConfirmedChange
 from symphony_doctor.model.action import RepairFailed, RepairRefused
-from symphony_doctor.operations.shell import NodeShell
-from symphony_doctor.repairs.actions.kept_streams import adopt, compare, restore
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.request import Request
 from symphony_doctor.testing import changed, healthy

@@ -5,10 +5,10 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
+from symphony_doctor.changes.repairs.batching import scaled_at_once
 from symphony_doctor.model.finding import Finding, Severity, Subject
 from symphony_doctor.model.plan import StepOutcome, StepVerdict
 from symphony_doctor.model.report import ReportedFinding
-from symphony_doctor.repairs.batching import scaled_at_once
 from symphony_doctor.testing import healthy, installed_checks
 from symphony_doctor.workflows.fix.repair import RepairRun
 from tests.support import virtual_time

@@ -11,7 +11,9 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor import atomic_files
+from symphony_doctor.changes import atomic_files
+from symphony_doctor.changes.repairs.actions._config_edits import edited
+from symphony_doctor.changes.repairs.actions.config import set_key
 from symphony_doctor.formats.json_edit import replace_value
 from symphony_doctor.model.action import Refusal
 from symphony_doctor.model.cluster import Cluster
@@ -19,8 +21,6 @@ from symphony_doctor.model.command import SettingChange
 from symphony_doctor.model.evidence import Missing, Seen
 from symphony_doctor.model.finding import Remedy
 from symphony_doctor.model.reason import Reason
-from symphony_doctor.repairs.actions._config_edits import edited
-from symphony_doctor.repairs.actions.config import set_key
 from symphony_doctor.testing import changed, healthy, judge
 from tests.support.program import doctor
 from tests.unit.checks.trees import Tree

@@ -9,9 +9,12 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.changes.access import RepairAccess
-from symphony_doctor.changes.journal import Journal
-from symphony_doctor.engine.diagnose import diagnose
+from symphony_doctor.changes.repairs.executor import Executor
+from symphony_doctor.changes.repairs.plan import make_plan
+from symphony_doctor.changes.repairs.verification import RevealedFaults
+from symphony_doctor.changes.session.access import RepairAccess
+from symphony_doctor.changes.session.journal import Journal
+from symphony_doctor.diagnosis.engine.diagnose import diagnose
 from symphony_doctor.model.action import (
     PROCEDURE,
     Action,
@@ -26,9 +29,6 @@ from symphony_doctor.model.evidence import Missing, Reason
 from symphony_doctor.model.finding import Finding, Gap, Remedy, Risk, Severity, Subject
 from symphony_doctor.model.plan import StepOutcome, StepVerdict
 from symphony_doctor.model.report import CheckResult, CheckStatus, Report, ReportedFinding
-from symphony_doctor.repairs.executor import Executor
-from symphony_doctor.repairs.plan import make_plan
-from symphony_doctor.repairs.verification import RevealedFaults
 from symphony_doctor.testing import USER, healthy
 from tests.support.sessions import FakeSession, carry_out
 

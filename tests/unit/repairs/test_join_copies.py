@@ -9,12 +9,12 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.changes.repair_options import RepairOptions
-from symphony_doctor.errors import InputError
-from symphony_doctor.jetstream.server_reports import StreamRecord
-from symphony_doctor.join.context import JoinContext
-from symphony_doctor.join.copies import free_beside_copy, require_room, require_room_to_continue
-from symphony_doctor.join.record import JoinRecord, Phase, RecordFile
+from symphony_doctor.changes.jetstream.server_reports import StreamRecord
+from symphony_doctor.changes.join.context import JoinContext
+from symphony_doctor.changes.join.copies import free_beside_copy, require_room, require_room_to_continue
+from symphony_doctor.changes.join.record import JoinRecord, Phase, RecordFile
+from symphony_doctor.changes.session.repair_options import RepairOptions
+from symphony_doctor.common.errors import InputError
 from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.sessions import open_session
 

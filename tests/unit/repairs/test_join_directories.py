@@ -7,8 +7,8 @@ from contextlib import nullcontext
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.errors import InputError
-from symphony_doctor.join.directories import require_own_directories
+from symphony_doctor.changes.join.directories import require_own_directories
+from symphony_doctor.common.errors import InputError
 from symphony_doctor.lab.identity import create_identity
 from tests.support.program import doctor
 from tests.support.shell_tools import TOOLS, install_tools

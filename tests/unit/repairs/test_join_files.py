@@ -8,11 +8,11 @@ from pathlib import Path
 
 import pytest
 
-from symphony_doctor.changes.lock import locked
+from symphony_doctor.changes.derivation.nats_config import without_tag
+from symphony_doctor.changes.derivation.node_files import read_config
+from symphony_doctor.changes.join.record import JoinRecord, PathBackup, Phase, RecordFile
+from symphony_doctor.changes.session.lock import locked
 from symphony_doctor.cli import main
-from symphony_doctor.derivation.nats_config import without_tag
-from symphony_doctor.derivation.node_files import read_config
-from symphony_doctor.join.record import JoinRecord, PathBackup, Phase, RecordFile
 from symphony_doctor.lab.identity import LabIdentity, create_identity
 
 from .join_nodes import write

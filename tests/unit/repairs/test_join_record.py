@@ -13,19 +13,19 @@ import pytest
 from msgspec.structs import replace
 from nats.aio.client import Client
 
-from symphony_doctor.changes.account_logins import AccountLogins
-from symphony_doctor.changes.dialogue import Dialogue
-from symphony_doctor.changes.lock import locked
-from symphony_doctor.changes.repair_options import RepairOptions
-from symphony_doctor.changes.session import ClusterChanged
-from symphony_doctor.changes.temporary_keys import KeyRecord
-from symphony_doctor.errors import InputError, LockedError
-from symphony_doctor.jetstream.server_reports import ServerState, StreamRecord
-from symphony_doctor.join.context import JoinContext, JoinFailed
-from symphony_doctor.join.memory import NamedLoss, restart_losses
-from symphony_doctor.join.plan import JoinPlan
-from symphony_doctor.join.record import JoinRecord, Phase, RecordFile
-from symphony_doctor.join.replicas import missing_stream_sentences, streams_that_must_survive
+from symphony_doctor.changes.jetstream.server_reports import ServerState, StreamRecord
+from symphony_doctor.changes.join.context import JoinContext, JoinFailed
+from symphony_doctor.changes.join.memory import NamedLoss, restart_losses
+from symphony_doctor.changes.join.plan import JoinPlan
+from symphony_doctor.changes.join.record import JoinRecord, Phase, RecordFile
+from symphony_doctor.changes.join.replicas import missing_stream_sentences, streams_that_must_survive
+from symphony_doctor.changes.session.account_logins import AccountLogins
+from symphony_doctor.changes.session.dialogue import Dialogue
+from symphony_doctor.changes.session.lock import locked
+from symphony_doctor.changes.session.repair_options import RepairOptions
+from symphony_doctor.changes.session.session import ClusterChanged
+from symphony_doctor.changes.session.temporary_keys import KeyRecord
+from symphony_doctor.common.errors import InputError, LockedError
 from symphony_doctor.model.evidence import NOT_ASKED
 from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.join import run as workflow
@@ -88,7 +88,7 @@ class Joining:
         monkeypatch.setattr(workflow, "check_stops", nothing)
         monkeypatch.setattr(workflow, "_is_blocked", nothing)
         monkeypatch.setattr(workflow, "_execute", steps)
-        monkeypatch.setattr("symphony_doctor.join.context.find_endpoint", down)
+        monkeypatch.setattr("symphony_doctor.changes.join.context.find_endpoint", down)
         monkeypatch.setattr(JoinContext, "enter_accounts", nothing)
         monkeypatch.setattr(AccountLogins, "remove_key", remove_key)
 
@@ -208,7 +208,7 @@ def test_a_stopped_primary_needs_a_tested_version_in_the_record(joining: Joining
 
 
 def test_a_join_that_continues_checks_the_room_again(joining: Joining, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("symphony_doctor.join.copies.lack_of_room", lambda *_, **__: "the disk is full")
+    monkeypatch.setattr("symphony_doctor.changes.join.copies.lack_of_room", lambda *_, **__: "the disk is full")
     joining.was_at(Phase.SAVED)
     with pytest.raises(InputError, match="the disk is full"):
         joining.run()

@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.changes.repair_options import RepairOptions
-from symphony_doctor.join import context as join_context
-from symphony_doctor.join.record import JoinRecord, Phase, RecordFile
+from symphony_doctor.changes.join import context as join_context
+from symphony_doctor.changes.join.record import JoinRecord, Phase, RecordFile
+from symphony_doctor.changes.session.repair_options import RepairOptions
 from symphony_doctor.sources.request import Request
 from symphony_doctor.testing import healthy
 from symphony_doctor.workflows.sessions import open_session

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from symphony_doctor.changes.repair_options import RepairOptions
-from symphony_doctor.jetstream.server_reports import ServerState, StreamRecord
-from symphony_doctor.join import plan as join_plan
+from symphony_doctor.changes.jetstream.server_reports import ServerState, StreamRecord
+from symphony_doctor.changes.join import plan as join_plan
+from symphony_doctor.changes.session.repair_options import RepairOptions
 from symphony_doctor.model.identity import Tier
 from symphony_doctor.safety.room import AccountRoom, Room
 from symphony_doctor.sources.nats.credentials import Credentials

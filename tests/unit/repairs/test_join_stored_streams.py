@@ -6,12 +6,12 @@ from pathlib import Path
 
 import pytest
 
-from symphony_doctor.errors import InputError
-from symphony_doctor.jetstream.server_reports import ServerState, StreamRecord
-from symphony_doctor.join.context import JoinFailed
-from symphony_doctor.join.plan import JoinPlan
-from symphony_doctor.join.stored_streams import orphan_warning, require_all_recorded, require_all_served
-from symphony_doctor.join.text import plan_lines
+from symphony_doctor.changes.jetstream.server_reports import ServerState, StreamRecord
+from symphony_doctor.changes.join.context import JoinFailed
+from symphony_doctor.changes.join.plan import JoinPlan
+from symphony_doctor.changes.join.stored_streams import orphan_warning, require_all_recorded, require_all_served
+from symphony_doctor.changes.join.text import plan_lines
+from symphony_doctor.common.errors import InputError
 
 from .join_nodes import planned_nodes
 

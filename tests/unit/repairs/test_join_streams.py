@@ -11,13 +11,19 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.errors import InputError
-from symphony_doctor.jetstream.server_reports import ConsumerRecord, ServerState, StreamRecord
-from symphony_doctor.join.memory import outvoted_streams, restart_losses
-from symphony_doctor.join.record import Phase, RecordFile
-from symphony_doctor.join.state import ChangedMeanwhile, assets_for_first_state, digests, streams_at_stop, write_state
-from symphony_doctor.operations.files import write
-from symphony_doctor.operations.shell import NodeFailed, NodeShell
+from symphony_doctor.changes.jetstream.server_reports import ConsumerRecord, ServerState, StreamRecord
+from symphony_doctor.changes.join.memory import outvoted_streams, restart_losses
+from symphony_doctor.changes.join.record import Phase, RecordFile
+from symphony_doctor.changes.join.state import (
+    ChangedMeanwhile,
+    assets_for_first_state,
+    digests,
+    streams_at_stop,
+    write_state,
+)
+from symphony_doctor.changes.nodes.files import write
+from symphony_doctor.changes.nodes.shell import NodeFailed, NodeShell
+from symphony_doctor.common.errors import InputError
 from symphony_doctor.sources.node.directory import NodeDirectory
 
 _CREATED = "2026-01-02T03:04:05.123456789Z"

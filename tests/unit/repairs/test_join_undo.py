@@ -6,12 +6,12 @@ from pathlib import Path
 
 import pytest
 
-from symphony_doctor.changes.repair_options import RepairOptions
-from symphony_doctor.errors import InputError
-from symphony_doctor.join.context import JoinContext
-from symphony_doctor.join.directories import require_usable_directories
-from symphony_doctor.join.record import JoinRecord, PathBackup, Phase, RecordFile
-from symphony_doctor.join.steps import Join
+from symphony_doctor.changes.join.context import JoinContext
+from symphony_doctor.changes.join.directories import require_usable_directories
+from symphony_doctor.changes.join.record import JoinRecord, PathBackup, Phase, RecordFile
+from symphony_doctor.changes.join.steps import Join
+from symphony_doctor.changes.session.repair_options import RepairOptions
+from symphony_doctor.common.errors import InputError
 from symphony_doctor.model.restore_points import UNFINISHED_COPY
 from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.join.undo import confirm_and_undo

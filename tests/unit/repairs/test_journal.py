@@ -10,12 +10,12 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.changes import journal as journals
-from symphony_doctor.changes.journal import Journal, JournalEntry, default_directory, open_journal
-from symphony_doctor.errors import InputError, JournalError, LeakError, UsageError
+from symphony_doctor.changes.repairs.history import choose_steps_to_undo, folders_of, history, remote_folders_of
+from symphony_doctor.changes.session import journal as journals
+from symphony_doctor.changes.session.journal import Journal, JournalEntry, default_directory, open_journal
+from symphony_doctor.common.errors import InputError, JournalError, LeakError, UsageError
 from symphony_doctor.formats.nats.nkey import NkeyKind, create_seed
-from symphony_doctor.repairs.history import choose_steps_to_undo, folders_of, history, remote_folders_of
-from symphony_doctor.secrets.redaction import Secrets
+from symphony_doctor.formats.secrets.redaction import Secrets
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.remote.host import SshHost
 

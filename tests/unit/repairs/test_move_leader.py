@@ -3,8 +3,8 @@
 import pytest
 from msgspec.structs import replace
 
+from symphony_doctor.changes.repairs.actions.streams import move_leader
 from symphony_doctor.model.action import Refusal
-from symphony_doctor.repairs.actions.streams import move_leader
 from symphony_doctor.testing import healthy
 from symphony_doctor.testing.parts import USER
 from tests.unit.held_streams import NODES, holding, stream

@@ -6,16 +6,16 @@ from unittest.mock import AsyncMock
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.changes.access import RepairAccess
-from symphony_doctor.changes.session import ConfirmedChange
+from symphony_doctor.changes.nodes.shell import NodeFailed, NodeShell
+from symphony_doctor.changes.repairs.executor import Executor
+from symphony_doctor.changes.repairs.history import history
+from symphony_doctor.changes.repairs.step_io import StepIO
+from symphony_doctor.changes.session.access import RepairAccess
+from symphony_doctor.changes.session.session import ConfirmedChange
 from symphony_doctor.model.action import Action, ActionStep
 from symphony_doctor.model.finding import Finding, Remedy, Risk, Severity, Subject
 from symphony_doctor.model.plan import PlannedStep, RepairPlan, StepVerdict
 from symphony_doctor.model.report import ReportedFinding
-from symphony_doctor.operations.shell import NodeFailed, NodeShell
-from symphony_doctor.repairs.executor import Executor
-from symphony_doctor.repairs.history import history
-from symphony_doctor.repairs.step_io import StepIO
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.testing import healthy
 from tests.support.sessions import NO_FINDINGS, FakeSession, carry_out

@@ -7,11 +7,12 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.changes.access import RepairAccess
+from symphony_doctor.changes.repairs.plan import make_plan, steps_of
+from symphony_doctor.changes.session.access import RepairAccess
 from symphony_doctor.cli.exit_status import exit_status
-from symphony_doctor.engine.diagnose import diagnose
-from symphony_doctor.engine.load import load_actions
-from symphony_doctor.engine.providers import Provider
+from symphony_doctor.diagnosis.engine.diagnose import diagnose
+from symphony_doctor.diagnosis.engine.load import load_actions
+from symphony_doctor.diagnosis.engine.providers import Provider
 from symphony_doctor.model.action import Action, ActionStep, Refusal
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import EvidenceState, Missing, Seen
@@ -21,9 +22,8 @@ from symphony_doctor.model.jetstream import StreamState
 from symphony_doctor.model.plan import PlannedStep, RepairPlan
 from symphony_doctor.model.report import ReportedFinding
 from symphony_doctor.model.server import Running
-from symphony_doctor.repairs.plan import make_plan, steps_of
-from symphony_doctor.reports._verdict import verdict
-from symphony_doctor.reports.plan import has_same_details, manual_tasks_text
+from symphony_doctor.output.reports._verdict import verdict
+from symphony_doctor.output.reports.plan import has_same_details, manual_tasks_text
 from symphony_doctor.sources.nats.credentials import Credentials
 from symphony_doctor.testing import (
     NOW,
@@ -42,7 +42,7 @@ from symphony_doctor.testing.growth import instructions, two_samples
 from tests.unit.checks.judging import with_streams
 from tests.unit.edits import edited, other_cluster_name
 
-ACTIONS = load_actions([Provider("symphony_doctor.repairs.actions", "here")])
+ACTIONS = load_actions([Provider("symphony_doctor.changes.repairs.actions", "here")])
 GIVEN = {account: Credentials(label="a test") for account in (SYSTEM, SYMPHONY, USER)}
 REPAIR_ACCESS = RepairAccess(GIVEN, {name: Path(f"/{name}") for name in ("node1", "node2", "node3")})
 

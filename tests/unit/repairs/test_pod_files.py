@@ -7,14 +7,14 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.changes.access import RepairAccess
-from symphony_doctor.engine.load import load_actions
-from symphony_doctor.engine.providers import Provider
+from symphony_doctor.changes.repairs.plan import steps_of
+from symphony_doctor.changes.session.access import RepairAccess
+from symphony_doctor.diagnosis.engine.load import load_actions
+from symphony_doctor.diagnosis.engine.providers import Provider
 from symphony_doctor.model.action import Refusal
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.finding import Remedy
 from symphony_doctor.model.kubernetes import Pod, PodMount
-from symphony_doctor.repairs.plan import steps_of
 from symphony_doctor.testing import healthy
 
 COPY = (
@@ -42,7 +42,7 @@ def test_a_file_of_a_pod_is_changed_where_the_change_lasts(mount: PodMount, expe
         )
         for node in cluster.nodes
     )
-    actions = load_actions([Provider("symphony_doctor.repairs.actions", "here")]).actions
+    actions = load_actions([Provider("symphony_doctor.changes.repairs.actions", "here")]).actions
     repair_access = RepairAccess({}, {node.name: Path("/opt") for node in nodes})
     remedy = Remedy("", (), action="config.set", parameters=COPY)
     found = steps_of(remedy, replace(cluster, nodes=nodes), actions, repair_access, {})

@@ -12,9 +12,14 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.changes.access import RepairAccess
-from symphony_doctor.changes.session import ConfirmedChange
-from symphony_doctor.engine.diagnose import diagnose
+from symphony_doctor.changes.nodes.shell import NodeFailed, NodeShell
+from symphony_doctor.changes.repairs.actions import procedure as actions
+from symphony_doctor.changes.repairs.actions.config import set_key
+from symphony_doctor.changes.repairs.actions.procedure import is_procedure, is_repeatable, parameters_of, procedure
+from symphony_doctor.changes.repairs.step_io import StepIO
+from symphony_doctor.changes.session.access import RepairAccess
+from symphony_doctor.changes.session.session import ConfirmedChange
+from symphony_doctor.diagnosis.engine.diagnose import diagnose
 from symphony_doctor.legacy.commands import with_procedure
 from symphony_doctor.model.action import ActionIO, ActionStep, Refusal, RepairFailed, RepairRefused
 from symphony_doctor.model.cluster import Cluster
@@ -24,11 +29,6 @@ from symphony_doctor.model.finding import Finding, Remedy, Risk, Severity, Subje
 from symphony_doctor.model.identity import Located
 from symphony_doctor.model.report import ReportedFinding
 from symphony_doctor.model.steps import BackupLocation, ByHand, CopyFiles, MakeDirectory, MoveAside, MoveTorn, OkToStop
-from symphony_doctor.operations.shell import NodeFailed, NodeShell
-from symphony_doctor.repairs.actions import procedure as actions
-from symphony_doctor.repairs.actions.config import set_key
-from symphony_doctor.repairs.actions.procedure import is_procedure, is_repeatable, parameters_of, procedure
-from symphony_doctor.repairs.step_io import StepIO
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.testing import changed, healthy
 from tests.support.sessions import NO_FINDINGS, FakeSession, without

@@ -12,10 +12,10 @@ from pathlib import Path
 
 import pytest
 
-from symphony_doctor.changes.lock import NAME, locked
-from symphony_doctor.changes.remote_lock import locked_remotely
-from symphony_doctor.errors import LockedError, UsageError
-from symphony_doctor.scripts import script
+from symphony_doctor.changes.session.lock import NAME, locked
+from symphony_doctor.changes.session.remote_lock import locked_remotely
+from symphony_doctor.common.errors import LockedError, UsageError
+from symphony_doctor.remedies.scripts import script
 from tests.support.shell_tools import TOOLS, install_tools
 
 from .lock_holder import hold, shell

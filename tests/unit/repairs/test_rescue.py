@@ -5,9 +5,9 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
+from symphony_doctor.changes.repairs.actions import meta
 from symphony_doctor.formats.nats.api_responses import Confirmation, FollowerInfo, JszReport, RaftGroupInfo
 from symphony_doctor.model.action import RepairRefused
-from symphony_doctor.repairs.actions import meta
 from symphony_doctor.testing import healthy
 
 STEP = {"lost": "node2,node3", "servers": "node1", "quorum_needed": "1"}

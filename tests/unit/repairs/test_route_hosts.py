@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from symphony_doctor.derivation.route_hosts import RouteMachine, choose_host
+from symphony_doctor.changes.derivation.route_hosts import RouteMachine, choose_host
 
 _MACHINE = RouteMachine(("node4",), ("192.168.1.4", "10.0.0.4"))
 _KNOWN = {name: frozenset({"10.0.0.4"}) for name in ("node4", "node4.example.com", "alias.example.com")}

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from symphony_doctor.engine.load import load_actions
-from symphony_doctor.engine.providers import Provider, directory_provider
+from symphony_doctor.diagnosis.engine.load import load_actions
+from symphony_doctor.diagnosis.engine.providers import Provider, directory_provider
 
-BUILTIN = Provider("symphony_doctor.repairs.actions", "here")
+BUILTIN = Provider("symphony_doctor.changes.repairs.actions", "here")
 
 ACTION = """
 from symphony_doctor.api import Action, Refusal

@@ -5,8 +5,8 @@ import asyncio
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.changes import journal
-from symphony_doctor.errors import NotDoneError
+from symphony_doctor.changes.session import journal
+from symphony_doctor.common.errors import NotDoneError
 from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.fix.undo import undo
 from tests.support.sessions import FakeSession

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from symphony_doctor.changes.repair_options import RepairOptions
+from symphony_doctor.changes.session.repair_options import RepairOptions
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.sources.request import Request
 from symphony_doctor.testing import changed, healthy

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from symphony_doctor.engine.explain import finding_id
+from symphony_doctor.diagnosis.engine.explain import finding_id
 from symphony_doctor.model.command import Command
 from symphony_doctor.model.finding import EvidenceEntry, Finding, Remedy, Risk, Severity, Subject
 from symphony_doctor.model.report import CheckResult, CheckStatus, NodeCoverage, Report, ReportedFinding

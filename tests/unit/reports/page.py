@@ -7,7 +7,7 @@ from typing import Any
 from lxml import html
 from msgspec.structs import replace
 
-from symphony_doctor.engine.diagnose import diagnose
+from symphony_doctor.diagnosis.engine.diagnose import diagnose
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.overview import (
     CopyState,
@@ -22,7 +22,7 @@ from symphony_doctor.model.overview import (
     RouteView,
 )
 from symphony_doctor.model.report import Report
-from symphony_doctor.reports.html.page import to_html
+from symphony_doctor.output.reports.html.page import to_html
 from symphony_doctor.testing import installed_checks
 
 from .builder import ACCOUNT, AT

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from symphony_doctor.engine.diagnose import diagnose
+from symphony_doctor.diagnosis.engine.diagnose import diagnose
 from symphony_doctor.model.cluster import Cluster, Kind
 from symphony_doctor.model.evidence import EvidenceState, Missing
-from symphony_doctor.reports.access import access_page
+from symphony_doctor.output.reports.access import access_page
 from symphony_doctor.testing import healthy, installed_checks, without
 
 DENIED = Missing(EvidenceState.DENIED, "/accounts: permission denied; run as its owner or as root")

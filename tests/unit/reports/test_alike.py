@@ -5,9 +5,9 @@ from msgspec.structs import replace
 
 from symphony_doctor.model.evidence import Missing, Reason
 from symphony_doctor.model.finding import Gap, Remedy, Risk, Subject
-from symphony_doctor.reports._problems import problems_of
-from symphony_doctor.reports.text.screen import to_screen
-from symphony_doctor.reports.timeouts import timeout_lines
+from symphony_doctor.output.reports._problems import problems_of
+from symphony_doctor.output.reports.text.screen import to_screen
+from symphony_doctor.output.reports.timeouts import timeout_lines
 
 from . import builder
 

@@ -8,8 +8,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from symphony_doctor.model.report import Report
-from symphony_doctor.reports._problems import problems_of
-from symphony_doctor.reports.text.screen import to_screen
+from symphony_doctor.output.reports._problems import problems_of
+from symphony_doctor.output.reports.text.screen import to_screen
 
 from .strategies import reports
 

@@ -10,9 +10,9 @@ from msgspec.structs import replace
 
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.report import CheckStatus, Report
-from symphony_doctor.reports import FORMATS
-from symphony_doctor.reports.baseline import narrow_to_baseline_changes
-from symphony_doctor.reports.json_v1 import convert, schema
+from symphony_doctor.output.reports import FORMATS
+from symphony_doctor.output.reports.baseline import narrow_to_baseline_changes
+from symphony_doctor.output.reports.json_v1 import convert, schema
 
 from . import builder
 

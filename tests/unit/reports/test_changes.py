@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.report import CheckStatus
-from symphony_doctor.reports.changes import change_lines
+from symphony_doctor.output.reports.changes import change_lines
 
 from . import builder
 

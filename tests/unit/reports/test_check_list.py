@@ -6,7 +6,7 @@ from msgspec.structs import replace
 from symphony_doctor.model.check import Because, Check, Parameter, Same
 from symphony_doctor.model.cluster import Kind
 from symphony_doctor.model.finding import Severity
-from symphony_doctor.reports.check_list import explain_check, list_checks
+from symphony_doctor.output.reports.check_list import explain_check, list_checks
 
 CHECK = Check(
     code="JS003",

@@ -5,9 +5,9 @@ import sys
 
 import pytest
 
-from symphony_doctor.reports import FORMATS
-from symphony_doctor.reports.json_v1 import to_json
-from symphony_doctor.reports.text.screen import to_screen
+from symphony_doctor.output.reports import FORMATS
+from symphony_doctor.output.reports.json_v1 import to_json
+from symphony_doctor.output.reports.text.screen import to_screen
 
 from . import builder
 
@@ -37,9 +37,9 @@ def test_json_is_the_same_however_it_is_asked_for() -> None:
 
 def test_nothing_that_draws_is_imported_before_it_is_used() -> None:
     program = (
-        "import sys, symphony_doctor.reports.text.screen; "
-        "import symphony_doctor.reports.json_v1, "
-        "symphony_doctor.reports.check_list; "
+        "import sys, symphony_doctor.output.reports.text.screen; "
+        "import symphony_doctor.output.reports.json_v1, "
+        "symphony_doctor.output.reports.check_list; "
         "print({'rich.console', 'rich.style', 'tabulate', 'jsonschema', 'jinja2', 'prometheus_client'} "
         "& set(sys.modules))"
     )

@@ -8,17 +8,17 @@ import pytest
 from hypothesis import given, settings
 from msgspec.structs import replace
 
+from symphony_doctor.formats.secrets.redaction import Secrets
 from symphony_doctor.model.command import Command
 from symphony_doctor.model.evidence import EvidenceState, Missing, Seen
 from symphony_doctor.model.finding import EvidenceEntry, Remedy, Severity
 from symphony_doctor.model.overview import CopyState, PlacedReplica, Placement
 from symphony_doctor.model.report import Report
 from symphony_doctor.model.server import Running
-from symphony_doctor.reports import FORMATS
-from symphony_doctor.reports._verdict import verdict
-from symphony_doctor.reports.html import findings
-from symphony_doctor.reports.html.page import to_html
-from symphony_doctor.secrets.redaction import Secrets
+from symphony_doctor.output.reports import FORMATS
+from symphony_doctor.output.reports._verdict import verdict
+from symphony_doctor.output.reports.html import findings
+from symphony_doctor.output.reports.html.page import to_html
 from symphony_doctor.testing import changed, healthy
 
 from . import builder, page, scenes

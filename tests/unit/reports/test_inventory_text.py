@@ -7,7 +7,7 @@ import tomllib
 from hypothesis import given
 from hypothesis import strategies as st
 
-from symphony_doctor.reports.inventory_text import InventoryTextEntry, Table, inventory_text
+from symphony_doctor.output.reports.inventory_text import InventoryTextEntry, Table, inventory_text
 
 ANY = st.text(st.characters(exclude_categories=["Cs"]), min_size=1)
 

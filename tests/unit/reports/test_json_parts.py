@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from symphony_doctor.console.output import write_clean
 from symphony_doctor.formats.secrets.document_texts import Form
-from symphony_doctor.reports.json_parts import ITEMS, json_parts
-from symphony_doctor.secrets.redaction import Secrets
+from symphony_doctor.formats.secrets.redaction import Secrets
+from symphony_doctor.output.reports.json_parts import ITEMS, json_parts
+from symphony_doctor.output.terminal.output import write_clean
 
 
 @pytest.mark.parametrize(("count", "parts"), [(0, 1), (1, 1), (ITEMS, 1), (ITEMS + 1, 2), (2 * ITEMS, 2)])

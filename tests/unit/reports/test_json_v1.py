@@ -14,7 +14,7 @@ from symphony_doctor.model.command import Command
 from symphony_doctor.model.finding import Remedy, Severity
 from symphony_doctor.model.report import CheckStatus, NodeCoverage, Report
 from symphony_doctor.model.steps import on_each
-from symphony_doctor.reports.json_v1 import schema, to_json
+from symphony_doctor.output.reports.json_v1 import schema, to_json
 
 from . import builder
 from .strategies import reports

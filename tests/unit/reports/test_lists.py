@@ -9,21 +9,21 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.engine.diagnose import diagnose
-from symphony_doctor.engine.placements import placements_of
+from symphony_doctor.diagnosis.engine.diagnose import diagnose
+from symphony_doctor.diagnosis.engine.placements import placements_of
 from symphony_doctor.model.cluster import Cluster, Kind
 from symphony_doctor.model.configuration import Setting
 from symphony_doctor.model.evidence import EvidenceState, Missing, Seen
 from symphony_doctor.model.server import Running
-from symphony_doctor.reports.comparison import compare, comparison_json, list_comparison
-from symphony_doctor.reports.config_diff import (
+from symphony_doctor.output.reports.comparison import compare, comparison_json, list_comparison
+from symphony_doctor.output.reports.config_diff import (
     config_differences,
     differences_json,
     list_differences,
     unread_file_lines,
 )
-from symphony_doctor.reports.json_v1 import ReportV1, to_json
-from symphony_doctor.reports.stream_list import (
+from symphony_doctor.output.reports.json_v1 import ReportV1, to_json
+from symphony_doctor.output.reports.stream_list import (
     StreamListFilter,
     list_streams,
     stream_rows,

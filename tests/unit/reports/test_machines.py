@@ -15,14 +15,14 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from symphony_doctor import testing
 from symphony_doctor.api import Certificate, Located, Port, PortCertificate, Seen
-from symphony_doctor.engine.diagnose import diagnose
+from symphony_doctor.diagnosis.engine.diagnose import diagnose
 from symphony_doctor.model.finding import EvidenceEntry, Remedy, Severity, Subject
 from symphony_doctor.model.report import CheckStatus, NodeCoverage, Report
-from symphony_doctor.reports import FORMATS
-from symphony_doctor.reports.junit import to_junit
-from symphony_doctor.reports.markdown import to_markdown, to_paste
-from symphony_doctor.reports.nagios import PluginStatus, status_of, to_nagios, unknown
-from symphony_doctor.reports.prometheus import to_prometheus
+from symphony_doctor.output.reports import FORMATS
+from symphony_doctor.output.reports.junit import to_junit
+from symphony_doctor.output.reports.markdown import to_markdown, to_paste
+from symphony_doctor.output.reports.nagios import PluginStatus, status_of, to_nagios, unknown
+from symphony_doctor.output.reports.prometheus import to_prometheus
 
 from . import builder
 from .strategies import reports

@@ -1,9 +1,9 @@
 """A count of nodes says if it can lack some."""
 
 from symphony_doctor.api import Kind, Missing, Reason
-from symphony_doctor.engine.diagnose import diagnose
+from symphony_doctor.diagnosis.engine.diagnose import diagnose
 from symphony_doctor.model.cluster import CLUSTER_KINDS
-from symphony_doctor.reports._area_facts import fact_of
+from symphony_doctor.output.reports._area_facts import fact_of
 from symphony_doctor.testing import changed, healthy, without
 
 

@@ -17,7 +17,7 @@ from symphony_doctor.model.overview import (
     RouteState,
     RouteView,
 )
-from symphony_doctor.reports import FORMATS
+from symphony_doctor.output.reports import FORMATS
 
 from .builder import ACCOUNT, AT, report
 from .page import with_overview

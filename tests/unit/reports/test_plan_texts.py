@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from symphony_doctor.engine.diagnose import diagnose
+from symphony_doctor.diagnosis.engine.diagnose import diagnose
 from symphony_doctor.model.action import ActionStep
 from symphony_doctor.model.command import Command
 from symphony_doctor.model.finding import Finding, Remedy, Risk, Severity, Subject
 from symphony_doctor.model.plan import PlannedStep, StepOutcome, StepVerdict
 from symphony_doctor.model.report import ReportedFinding
 from symphony_doctor.model.steps import on_each
-from symphony_doctor.reports.plan import afterwards_text, manual_tasks_text, next_text
+from symphony_doctor.output.reports.plan import afterwards_text, manual_tasks_text, next_text
 from symphony_doctor.testing import healthy
 
 

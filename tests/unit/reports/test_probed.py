@@ -9,13 +9,13 @@ from msgspec.structs import replace
 from prometheus_client.parser import text_string_to_metric_families
 from rich.cells import cell_len
 
-from symphony_doctor.engine.diagnose import diagnose
-from symphony_doctor.errors import UnknownCode
+from symphony_doctor.common.errors import UnknownCode
+from symphony_doctor.diagnosis.engine.diagnose import diagnose
 from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.probe import ProbeBucket, ProbeClient, ProbeResults, ProbeStep
 from symphony_doctor.model.report import Report
-from symphony_doctor.reports import FORMATS
-from symphony_doctor.reports.text.screen import to_screen
+from symphony_doctor.output.reports import FORMATS
+from symphony_doctor.output.reports.text.screen import to_screen
 from symphony_doctor.testing import healthy
 from symphony_doctor.workflows.check_selection import choose, load_checks
 

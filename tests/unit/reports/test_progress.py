@@ -3,9 +3,9 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.console.progress import ProgressBoard
 from symphony_doctor.model.evidence import Missing, Reason, Seen
-from symphony_doctor.reports.progress import PendingActivity, progress_lines
+from symphony_doctor.output.reports.progress import PendingActivity, progress_lines
+from symphony_doctor.output.terminal.progress import ProgressBoard
 from symphony_doctor.testing import healthy
 
 NODES = {"/srv/node1": "node1", "/srv/node2": "node2"}

@@ -6,7 +6,7 @@ import pytest
 
 from symphony_doctor.model.finding import Remedy, Severity, Subject
 from symphony_doctor.model.report import Report
-from symphony_doctor.reports.text.screen import to_screen
+from symphony_doctor.output.reports.text.screen import to_screen
 
 from . import builder
 

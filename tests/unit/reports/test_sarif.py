@@ -16,8 +16,8 @@ from msgspec.structs import replace
 from symphony_doctor.model.finding import EvidenceEntry, Severity
 from symphony_doctor.model.judging import Mute
 from symphony_doctor.model.report import BaselineChanges, CheckStatus, MuteResult, MuteState, NodeCoverage, Report
-from symphony_doctor.reports import FORMATS
-from symphony_doctor.reports.sarif import FINGERPRINT, SCHEMA, to_sarif
+from symphony_doctor.output.reports import FORMATS
+from symphony_doctor.output.reports.sarif import FINGERPRINT, SCHEMA, to_sarif
 
 from . import builder
 from .strategies import reports

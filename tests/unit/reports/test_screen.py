@@ -11,7 +11,7 @@ from symphony_doctor.model.finding import Gap, Remedy, Risk, Severity, Subject
 from symphony_doctor.model.overview import NodeState, NodeView, Overview
 from symphony_doctor.model.report import CheckResult, CheckStatus, NodeCoverage, Report, ReportedFinding
 from symphony_doctor.model.steps import Doctor
-from symphony_doctor.reports.text.screen import to_screen
+from symphony_doctor.output.reports.text.screen import to_screen
 
 from . import builder, scenes
 from .page import with_overview

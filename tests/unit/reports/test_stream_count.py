@@ -5,8 +5,8 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from symphony_doctor.api import Cluster, Missing, Reason, Replica, Seen
-from symphony_doctor.engine.diagnose import diagnose
-from symphony_doctor.reports._summary import heading
+from symphony_doctor.diagnosis.engine.diagnose import diagnose
+from symphony_doctor.output.reports._summary import heading
 from symphony_doctor.testing import changed, healthy
 
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from symphony_doctor.derivation.node_files import read_config
+from symphony_doctor.changes.derivation.node_files import read_config
 from symphony_doctor.safety.copy_room import lack_of_room
 
 MB = 2**20

@@ -23,10 +23,10 @@ from symphony_doctor.api import (
     Wait,
     check,
 )
-from symphony_doctor.engine.diagnose import diagnose
-from symphony_doctor.join.stops import refusals_of_next_start
+from symphony_doctor.changes.join.stops import refusals_of_next_start
+from symphony_doctor.diagnosis.engine.diagnose import diagnose
 from symphony_doctor.model.jetstream import MetaView
-from symphony_doctor.reports.stopping import stopping_document, stopping_lines
+from symphony_doctor.output.reports.stopping import stopping_document, stopping_lines
 from symphony_doctor.safety.gate import Gate
 from symphony_doctor.safety.stopping import stopping
 from symphony_doctor.testing import changed, healthy

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.derivation.node_files import read_config
+from symphony_doctor.changes.derivation.node_files import read_config
 from symphony_doctor.model.identity import Tier
 from symphony_doctor.safety.preflight import MAX_UNCHECKED_BYTES, PreflightVerdict, ReplicaChange, Shortage, preflight
 from symphony_doctor.safety.room import AccountRoom, NodeRoom, Room, Space, StreamUse

@@ -10,7 +10,7 @@ from symphony_doctor.model.cluster import Cluster, HeldStream
 from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.jetstream import Consumer, StreamState
 from symphony_doctor.model.lookup import node_of, reported_consumers
-from symphony_doctor.reports.removal import balancer_advice, completion_lines, plan_text
+from symphony_doctor.output.reports.removal import balancer_advice, completion_lines, plan_text
 from symphony_doctor.safety.removal import RemovalPlan, Treatment, Unready, deleted_consumers, is_known, plan_removal
 from symphony_doctor.testing import changed, healthy
 from symphony_doctor.testing.judging import rebuilt

@@ -6,6 +6,7 @@ from importlib.metadata import version
 
 import pytest
 
+from symphony_doctor.changes.repairs.actions.procedure import parameters_of, procedure
 from symphony_doctor.legacy.commands import with_procedure
 from symphony_doctor.model.action import Refusal
 from symphony_doctor.model.cluster import Cluster, Kind
@@ -13,7 +14,6 @@ from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.finding import Remedy, Risk
 from symphony_doctor.model.server_versions import TESTED_SERIES
 from symphony_doctor.model.steps import BackupLocation, CopyFiles, MoveAside
-from symphony_doctor.repairs.actions.procedure import parameters_of, procedure
 from symphony_doctor.safety.server_files import untested_version_refusal
 from symphony_doctor.testing import changed, healthy, without
 from tests.support.servers import NEWEST

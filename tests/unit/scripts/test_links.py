@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from symphony_doctor.scripts import REFUSED_STATUS, script
+from symphony_doctor.remedies.scripts import REFUSED_STATUS, script
 from tests.support.shell_tools import TOOLS, install_tools
 
 USER = 4321

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from symphony_doctor import scripts
 from symphony_doctor.formats.secrets.find import find
+from symphony_doctor.remedies import scripts
 
 FOLDER = Path(scripts.__file__).parent
 LIBRARIES = sorted(FOLDER.glob("library*.sh"))

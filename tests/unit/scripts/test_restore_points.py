@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
+from symphony_doctor.changes.nodes import restore_points
+from symphony_doctor.changes.nodes.shell import NodeFailed, NodeShell
 from symphony_doctor.model.restore_points import KeptStream, marker_file_name
-from symphony_doctor.operations import restore_points
-from symphony_doctor.operations.shell import NodeFailed, NodeShell
-from symphony_doctor.scripts import script
+from symphony_doctor.remedies.scripts import script
 from symphony_doctor.sources.node.directory import NodeDirectory
 from tests.support.program import listing
 from tests.support.shell_tools import TOOLS, install_tools

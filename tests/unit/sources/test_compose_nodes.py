@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.errors import InputError
+from symphony_doctor.changes.nodes.shell import shell_of
+from symphony_doctor.common.errors import InputError
 from symphony_doctor.model.evidence import Missing
-from symphony_doctor.operations.shell import shell_of
 from symphony_doctor.sources.discovery.compose import find_docker
 from symphony_doctor.sources.discovery.docker import Docker, docker_of
 from symphony_doctor.sources.discovery.search import NodeSearch

@@ -8,12 +8,12 @@ from pathlib import Path
 
 import pytest
 
+from symphony_doctor.changes.nodes.services import control
+from symphony_doctor.changes.nodes.shell import NodeShell
 from symphony_doctor.cli.paths import new_node, node_directories
-from symphony_doctor.errors import UsageError
+from symphony_doctor.common.errors import UsageError
 from symphony_doctor.model.cluster import Node
 from symphony_doctor.model.evidence import EvidenceState
-from symphony_doctor.operations.services import control
-from symphony_doctor.operations.shell import NodeShell
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.remote.container_host import (

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.assemble import RunScope, assemble
+from symphony_doctor.diagnosis.assemble import RunScope, assemble
 from symphony_doctor.model.evidence import NOT_ASKED, Evidence, EvidenceState, Missing, Reason, Seen
 from symphony_doctor.model.jetstream import JetStream
 from symphony_doctor.model.server import Ping, RouteGreeting

@@ -9,11 +9,11 @@ from unittest import mock
 import pytest
 
 from symphony_doctor.formats.nats.nkey import NkeyKind, create_seed
+from symphony_doctor.formats.secrets.redaction import Secrets
 from symphony_doctor.model.accounts import AccountFile
 from symphony_doctor.model.evidence import EvidenceState, Missing, Seen
 from symphony_doctor.model.identity import Flaw
 from symphony_doctor.model.jetstream import StreamDirectory
-from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.name_redaction import without_secrets
 from symphony_doctor.sources.observation import NodeFiles, Snapshot
 

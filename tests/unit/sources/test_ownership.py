@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
+from symphony_doctor.changes.nodes.owners import change_owner, former_owners, restore_owners
+from symphony_doctor.changes.nodes.shell import NodeFailed, NodeShell
 from symphony_doctor.model.steps import ChangeOwner
-from symphony_doctor.operations.owners import change_owner, former_owners, restore_owners
-from symphony_doctor.operations.shell import NodeFailed, NodeShell
 from symphony_doctor.sources.files import tree
 from symphony_doctor.sources.files.file_system import LOCAL
 from symphony_doctor.sources.node.directory import NodeDirectory

@@ -12,8 +12,8 @@ from typing import TypeVar
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.assemble import RunScope, assemble
-from symphony_doctor.engine.diagnose import diagnose
+from symphony_doctor.diagnosis.assemble import RunScope, assemble
+from symphony_doctor.diagnosis.engine.diagnose import diagnose
 from symphony_doctor.formats.nats import jwt_make, nkey
 from symphony_doctor.formats.nats.nkey import NkeyKind, create_seed
 from symphony_doctor.lab.identity import create_identity
@@ -22,7 +22,7 @@ from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Evidence, EvidenceState, Missing, Seen
 from symphony_doctor.model.identity import Token
 from symphony_doctor.model.report import CheckStatus
-from symphony_doctor.reports._verdict import verdict
+from symphony_doctor.output.reports._verdict import verdict
 from symphony_doctor.sources.collect import collect as collect_all
 from symphony_doctor.sources.deadline import Deadline, run_in_thread
 from symphony_doctor.sources.files import reading as files

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from symphony_doctor.errors import UsageError
+from symphony_doctor.common.errors import UsageError
 from symphony_doctor.sources.collect import server_address
 from symphony_doctor.sources.observation import Address
 

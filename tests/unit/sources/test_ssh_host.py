@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from symphony_doctor.cli.paths import node_directories
-from symphony_doctor.errors import UsageError
+from symphony_doctor.common.errors import UsageError
 from symphony_doctor.model.evidence import EvidenceState
 from symphony_doctor.sources.discovery.container import AddressMap
 from symphony_doctor.sources.remote import session as ssh_words

@@ -10,7 +10,7 @@ from symphony_doctor.model.command import paste_lines
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.kubernetes import ContainerExit, Pod, PodMount
 from symphony_doctor.model.steps import AnyStep, CopyFiles, Inspect, Move, NodePath, Restart, Start, Stop, on_each
-from symphony_doctor.steps.render import RemedyRenderer
+from symphony_doctor.remedies.render import RemedyRenderer
 from symphony_doctor.testing import NOW, changed, healthy
 
 STOP, START, RESTART = (each(node="node1") for each in (Stop, Start, Restart))

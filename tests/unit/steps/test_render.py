@@ -15,9 +15,9 @@ from symphony_doctor.model.configuration import Setting
 from symphony_doctor.model.evidence import NOT_ASKED, Seen
 from symphony_doctor.model.kubernetes import Pod, PodMount
 from symphony_doctor.model.steps import BackupLocation, CopyConfiguration, CopyFiles, MoveAside
+from symphony_doctor.remedies.render import RemedyRenderer
+from symphony_doctor.remedies.surroundings import NatsCliAccess, Surroundings
 from symphony_doctor.sources.request import Request
-from symphony_doctor.steps.render import RemedyRenderer
-from symphony_doctor.steps.surroundings import NatsCliAccess, Surroundings
 from symphony_doctor.testing import changed, healthy
 from symphony_doctor.workflows.diagnose import options_of
 

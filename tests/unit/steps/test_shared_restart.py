@@ -6,8 +6,8 @@ from symphony_doctor.legacy.commands import with_procedure
 from symphony_doctor.model.finding import Finding, Remedy, Risk, Severity, Subject, with_precondition
 from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.model.steps import Edit, Move, Nats, OkToStop, Restart, on_each
-from symphony_doctor.steps.render import RemedyRenderer
-from symphony_doctor.steps.shared_restart import share_restart
+from symphony_doctor.remedies.render import RemedyRenderer
+from symphony_doctor.remedies.shared_restart import share_restart
 from symphony_doctor.testing import healthy
 
 RESTART = Restart()

@@ -1,1 +1,0 @@
-"""What a person at a terminal sees and answers: documents, progress, questions, and interrupts."""

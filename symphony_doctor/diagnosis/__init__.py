@@ -1,0 +1,1 @@
+"""Turns evidence into answers: findings, the timeline, and the path of one request."""

@@ -1,0 +1,1 @@
+"""Builds the steps of remedies, and renders them as commands for systemd, Docker Compose and Kubernetes."""

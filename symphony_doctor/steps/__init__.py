@@ -1,1 +1,0 @@
-"""Steps of remedies as commands for systemd, Docker Compose and Kubernetes."""

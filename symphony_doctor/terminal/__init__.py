@@ -1,1 +1,0 @@
-"""Messages on a terminal: wrapped prose, and the line of a wait."""
