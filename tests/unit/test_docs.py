@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import tomllib
 import sys
 from functools import cache
 from pathlib import Path
@@ -119,7 +120,22 @@ def test_the_table_of_repairs_has_every_action() -> None:
     assert sorted(listed) == sorted(load_actions([BUILT_IN_ACTIONS]).actions)
 
 
-@pytest.mark.parametrize("page", ["walkthrough.md", "evidence.md"])
+def test_the_tables_of_packages_have_the_layers_that_are_enforced() -> None:
+    guide = (ROOT / "CONTRIBUTING.md").read_text(encoding="utf-8")
+    documented = {}
+    for package, table in re.findall(r"^\| Layer \| In `(\w+)/` .*\n((?:\|.*\n)+)", guide, re.MULTILINE):
+        rows = re.findall(r"^\| (\d+) \| `(\w+)", table, re.MULTILINE)
+        documented[package] = {name: int(layer) for layer, name in rows}
+    enforced = {}
+    for contract in tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["importlinter"]["contracts"]:
+        if contract["type"] == "layers":
+            layers = enumerate(reversed(contract["layers"]), 1)
+            numbers = {name: number for number, layer in layers for name in layer.split(" | ") if name != "__main__"}
+            enforced[contract["containers"][0].rpartition(".")[2]] = numbers
+    assert documented == {package: enforced[package] for package in ("symphony_doctor", "diagnosis", "changes")}
+
+
+@pytest.mark.parametrize("page", ["walkthrough.md", "evidence.md", "design.md"])
 def test_the_guides_to_the_code_name_files_and_definitions_that_exist(page: str) -> None:
     text = (ROOT / "docs" / "development" / page).read_text(encoding="utf-8")
     references = re.findall(r"`([\w/]+\.py)(?:::(\w+))?`", text)
