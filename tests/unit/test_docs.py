@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import re
-import tomllib
 import sys
+import tomllib
 from functools import cache
 from pathlib import Path
 
