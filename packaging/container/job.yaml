@@ -19,7 +19,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: symphony-doctor
-          image: symphony-doctor:0.5.0
+          image: symphony-doctor:0.6.0
           args: [run, --server, "nats://symphony:4222", --creds, /credentials/system.creds]
           securityContext:
             allowPrivilegeEscalation: false

@@ -105,7 +105,7 @@ NOT_RUN = {
         ".venv/bin/python tools/release.py dist",
     ),
     "The hosts of the tests are copies of a Debian system": (
-        "sudo dnf install ./dist/symphony-doctor-0.5.0-1.x86_64.rpm",
+        "sudo dnf install ./dist/symphony-doctor-0.6.0-1.x86_64.rpm",
     ),
     "A sentence names the command, without its arguments": (
         "symphony-doctor join",
