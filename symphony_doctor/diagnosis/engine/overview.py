@@ -1,4 +1,4 @@
-"""The overview of a cluster in a report: its nodes, the routes between them, its streams, and what `verify` has read."""
+"""The overview of a cluster in a report: its nodes, routes and streams, and what `verify` has read."""
 
 from __future__ import annotations
 
