@@ -103,7 +103,7 @@ def test_work_is_abandoned_only_when_its_process_is_killed(tmp_path: Path) -> No
     program = """
 import pathlib, sys
 from symphony_doctor.changes.session.journal import Journal
-from symphony_doctor.changes.session.unfinished_work import Work, WorkFile
+from symphony_doctor.changes.session.unfinished_work import PlannedWork, WorkFile
 with WorkFile(Journal(pathlib.Path(sys.argv[1]), lambda _: ()), print) as file:
     file.write(Work(command="fix", identity="A", at=1.0))
     file.write(Work(command="fix", identity="A", at=2.0))

@@ -217,7 +217,7 @@ async def _old_enough(built: Arena) -> None:
     from symphony_doctor.lab.faults import streams as faults_streams
 
     owner = common.user(built.lab, None)
-    await faults_streams._until_old(built.lab, owner.key, f"KV_{buckets.EXTENSION_BUCKETS[0]}")
+    await faults_streams._wait_until_old(built.lab, owner.key, f"KV_{buckets.EXTENSION_BUCKETS[0]}")
 
 
 _MAKERS: dict[str, Callable[[Arena, Fault], Awaitable[None]]] = {

@@ -432,8 +432,8 @@ async def other_identity(lab: Lab, *nodes: str) -> None:
     await common.stop_all(lab, common.names(lab))
     identity = create_identity()
     for node in nodes:
-        faults_identity._forget(lab, node)
-        faults_identity._give_identity(lab, node, identity)
+        faults_identity._erase_data(lab, node)
+        faults_identity._write_identity(lab, node, identity)
     await common.start_all(lab, common.names(lab))
     await sample_data.wait_leaderless(lab, common.others(lab, *nodes)[0])
 
