@@ -308,9 +308,11 @@ def _activation_flaw(importer: str, share: Share, exporter: Token, exports: list
 
 
 def _broken_import_finding(cluster: Cluster, broken: _BrokenImport, nodes_with_jwt: tuple[str, ...]) -> Finding:
-    """Return the warning that an import is not in effect, on the nodes that report so, or else on all with the JWT.
+    """Return the warning that an import of an account is not in effect.
 
-    If the JWTs show no reason, the finding names the most likely one, and another finding may explain it.
+    It names the nodes whose servers report that they lack the import; without such reports, all ``nodes_with_jwt``.
+    ``share`` is the import, and its ``account`` is the exporter. ``certain_refusal`` is the reason if the JWTs show
+    one. Otherwise the finding names the most likely reason, and another finding may turn out to be its cause.
     """
     importer, share, certain_refusal, lacking_nodes = broken
     refusal = certain_refusal or _likely_refusal(cluster, share)

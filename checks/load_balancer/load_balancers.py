@@ -109,7 +109,8 @@ def _no_affinity(placed: PoolInFile, affinity: Missing) -> Finding:
     instruction = f"add `{line}` to keep each client on one node"
     is_traefik_by_container_labels = placed.program == LABELS
     if is_traefik_by_container_labels:
-        # Traefik ignores a service while its labels differ between containers, as they do until the last is new
+        # The containers get the new label one at a time, and Traefik ignores a service whose labels differ between
+        # containers. With new names, the old service stays intact meanwhile
         instruction += ", and give the service and its router new names, so that the old ones serve until then"
     where = affinity.where or pool.where
     return cluster_finding(

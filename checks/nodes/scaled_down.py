@@ -132,7 +132,7 @@ def _scale_back(cluster: Cluster, stateful_set: StatefulSet, peers: Sequence[Dro
     title = f"Scale StatefulSet {stateful_set.name} back to {plural(replicas, 'replica')}"
     scale_arguments = kubectl_scale_arguments(stateful_set.name, replicas)
     remedy = change_object(title, stateful_set.namespace, *scale_arguments)
-    # the pods start by themselves, and leave nothing to `fix`
+    # Kubernetes starts the pods, so no `fix` is needed afterwards: the operator only waits until they are healthy
     remedy = replace(remedy, follow_ups=(f"Run {doctor_command('run', '--wait', '2m')}",))
     if len(peers) < quorum_of(cluster).needed:
         return remedy

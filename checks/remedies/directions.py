@@ -96,7 +96,8 @@ def spread(cluster: Cluster, file: str, key: str, sources: Collection[str], targ
         file, sorted(targets), f"set {key} to the value of {source}", setting=SettingChange(key, "copy", source)
     )
     condition = f"the change on {listing(sources)} is right"
-    # the operator selects this remedy with `fix --value-of` and one of the nodes in values_of
+    # The operator selects this remedy with `fix --value-of` and one of the nodes in values_of. without_restart is
+    # a shorter title for the edit alone; with an empty one, the remedy always keeps its full title
     remedy = replace(remedy, condition=condition, without_restart="", values_of=tuple(sources))
     sources_to_restart = [name for name in sources if not has_loaded(cluster, node_of(cluster, name), file)]
     if not sources_to_restart:

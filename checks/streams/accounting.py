@@ -509,9 +509,13 @@ def _loss_by_limit(
     reader: ConsumerReading,
     earlier_by_consumer: Mapping[tuple[str, str, str], Delivery | None],
 ) -> _LossByLimit | None:
-    """Return how a limit of its stream removes messages that a durable consumer has not delivered; else ``None``.
+    """Return which limit of its stream has removed messages before a durable consumer delivered them; else ``None``.
 
-    Either the stream begins after the consumer's next sequence, or the consumer has skipped sequences.
+    There are two signs: the stream begins after the consumer's next sequence, or the consumer has skipped sequences.
+    For a consumer that selects all subjects, either sign proves a loss. For one with a filter, the subjects of the
+    removed messages are unknown, so the loss is only estimated from its share of the remaining messages.
+
+    ``earlier_by_consumer`` has the positions in the earlier sample, and is empty if there is only one sample.
     """
     state = reader.state
     # the sequences between the consumer's last delivery and the stream's first remaining message

@@ -121,7 +121,12 @@ def _equivalent_steps(command: Command) -> list[AnyStep]:
 
 
 def _recognize(command: Command) -> Iterable[AnyStep]:
-    """Return the steps that mean the same as a command, by its program; none for an unusual ``nats`` command."""
+    """Return the typed steps, such as ``Restart`` or ``Edit``, that mean the same as a shell command of a remedy.
+
+    The cases are, in this order: a copy of another node's configuration, an editor, ``nats``, and a known command
+    such as ``systemctl`` or ``mv`` without a pipe or input. Any other command becomes a step that just runs it. The
+    result is empty only for a ``nats`` command that the ``Nats`` step cannot express.
+    """
     arguments = without_sudo(command.arguments)
     program = arguments[0]
     if command.configuration_of is not None:
@@ -139,6 +144,7 @@ def _recognize(command: Command) -> Iterable[AnyStep]:
 def _generic_step(arguments: tuple[str, ...], command: Command) -> Run:
     """Return the step that just runs a command: ``Inspect`` if it only reads. ``arguments`` are without ``sudo``."""
     program = arguments[0]
+    # ``then`` is a further program that runs if this one succeeds
     only_reads = program in _READS_FILES | _READS_HOST and not command.then
     step_class = Inspect if only_reads else Run
     step_arguments: tuple[Argument, ...] = arguments

@@ -143,7 +143,8 @@ class Removals(Struct, frozen=True):
         allows_rollup = retention.setting(config, "allow_rollup_hdrs") == "true"
         max_messages, max_bytes, max_per_subject = (retention.number(config, key) for key in retention.SIZE_LIMITS)
         evicts_by_size = bool(max_bytes) and not retention.refuses_when_full(config)
-        # this is a key-value bucket: each key keeps its last ``max_per_subject`` values, whatever happens to other keys
+        # Key-value buckets set deny_delete. Unless max_bytes evicts old messages, each key then keeps its last
+        # ``max_per_subject`` values (``history``), whatever happens to other keys
         replaces_only_same_key = denies_delete and not evicts_by_size
         return cls(
             max_age=retention.max_age(config),
@@ -364,8 +365,9 @@ class ReplicaComparison(Struct, frozen=True):
             return not other.is_empty
         if replica.messages is None or other.messages is None:
             return False  # only the last message is known, and ``replica`` has reached it
-        # Every intact replica has the ``outstanding`` messages, which are not acknowledged yet. If only ``other`` has
-        # too few, the loss is in ``other``, and the gaps of ``replica`` are acknowledged messages.
+        # ``outstanding`` is the number of messages that a consumer has yet to acknowledge, so an intact replica has at
+        # least that many. If only ``other`` has fewer, the loss is there, and ``replica`` has only removed acknowledged
+        # messages.
         if other.messages < self.outstanding <= replica.messages:
             return False
         return self._has_unexplained_removals(replica, other)
@@ -480,12 +482,13 @@ class ReplicaComparison(Struct, frozen=True):
         has_removed_more = self.has_removed_more(replica, other)
         had_removed_more = self.has_removed_more(replica_before, other_before)
         acknowledgements_remove_messages = self.removals.acks_remove_messages
-        # A busy bucket replaces more values between two samples than a replica has lost. So the replicas of a bucket
-        # are compared within each sample.
+        # A busy bucket replaces more values between two samples than a replica has lost, which would hide the loss from
+        # the comparison across samples below. So in a bucket, the same surplus of removals in both samples is a loss.
         is_bucket = self.removals.denies_delete
         if is_bucket and has_removed_more and had_removed_more:
             return is_difference_constant and not acknowledgements_remove_messages
-        # in any other stream, ``other`` must still keep messages that ``replica`` had removed in the first sample
+        # Otherwise ``other`` must still keep messages that ``replica`` had removed in the first sample, although it has
+        # had the time to catch up (REPLICATION seconds). Only late acknowledgements can still explain that.
         if self.seconds < REPLICATION or not self.has_removed_more(replica_before, other):
             return False
         if acknowledgements_remove_messages:

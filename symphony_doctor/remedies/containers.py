@@ -140,7 +140,7 @@ class Containers:
             self._stopped.add(name)
         else:
             self._stopped.discard(name)
-        # each action ends a port forward, and the loop of failing starts
+        # after any of these actions, a port forward to the pod is broken, and the node no longer counts as crashing
         self._forwarded.discard(name)
         self._failing.discard(name)
 
@@ -188,8 +188,11 @@ class Containers:
     def before_change(self, name: str | None, paths: Sequence[str]) -> tuple[Command, ...]:
         """Return the commands that must precede a change of a node's ``paths``; set ``refusal`` if it loses files.
 
-        A path outside the volumes ends with its container. That loses files if the change also has a path on a volume,
-        because ``mv`` deletes the files there, or if it runs in the temporary container of a stopped node.
+        Only a container that keeps exiting needs such commands: they stop it, and make its volumes reachable.
+
+        Files outside the volumes are lost when their container ends. So such a path is refused in two cases. If the
+        change also has a path on a volume, it may move files off that volume. If the node is stopped, the change
+        runs in a temporary container.
         """
         commands = self.open_volumes(name, paths)
         pod = self._pods.get(name)
@@ -214,8 +217,12 @@ class Containers:
     def editors(self, name: str | None, paths: Iterable[str], change: SettingChange | None) -> Iterator[Command]:
         """Yield for each of the ``paths`` the command with which a person edits it; none for a node on a host.
 
-        A file from a ConfigMap or a Secret is edited in that object. Each command is marked ``only_reads``, because a
-        pasted block of commands must end with an editor.
+        A file from a ConfigMap or a Secret is edited in that object, and any other file through its pod or
+        container.
+
+        Remedies are printed as blocks of commands to paste into a shell. The next change, such as a restart, must
+        not be pasted together with an editor. So each command is marked ``only_reads``, although it edits: that flag
+        starts a new block at the next change.
         """
         pod = self._pods.get(name)
         if pod is None:

@@ -65,10 +65,12 @@ def file_repair(cluster: Cluster, node: Node) -> RebuildPart:
         store=known_store(node) if derives_nats_config else "",
         tls_peers=tuple((peer.name, peer.host) for peer in tls_nodes(cluster).values() if peer.name != node.name),
         user=_user(node),
+        # another node runs on the same host; the node then keeps the client and WebSocket ports that its log shows
         has_neighbour=any(are_units_of_one_host(node, other) for other in cluster.nodes),
         last_ports=last_ports(node),
         node=node.name,
     )
+    # streams that the node has created again while it ran without routes must be moved aside before it rejoins
     return _with_diverged_streams(cluster, node, derive)
 
 

@@ -188,6 +188,7 @@ class Assignments:
         if node.name in self._nodes_with_new_meta_group:
             # a new meta group knows no stream at all
             return [] if self.assignments is None else list(held_streams(node))
+        # the streams that its server has not loaded or runs without a Raft group, or that its own meta log lacks
         candidates = self._possibly_unassigned_on(node)
         if not candidates or self.assignments is None:
             return []
@@ -217,12 +218,14 @@ class Assignments:
                 yield StreamKey(state.account, state.config.name)
 
     def _missing_from_meta_log(self, node: Node) -> frozenset[StreamKey]:
-        """Return the streams on a disk that its own state of the meta group lacks; none if that is unknown.
+        """Return the streams on a node's disk that the node's own copy of the meta group's state does not list.
 
-        A stream in this state but not in the newest one was deleted on purpose while the node was down.
+        These are candidates for streams without an assignment, which the caller then compares with the assignments
+        of the whole cluster. A stream that the node's own state lists is never a candidate: if the cluster no longer
+        knows it, it was deleted on purpose while the node was down.
 
-        Without any state on the disk, all streams are returned. The same holds if its assignments were not read but
-        those of the cluster are complete, because the caller compares the result with these.
+        If the disk has no such state, all its streams are candidates. The same holds if the state's assignments were
+        not read, provided that those of the cluster are all known. In any other unknown case, the result is empty.
         """
         meta = meta_store(node)
         if isinstance(meta, Missing):

@@ -442,8 +442,8 @@ def _leader_lacks_messages(
     ``comparison.lag(a, b)`` is how far ``a`` is behind ``b``. ``ReplicaRelation.SAME`` means that ``a`` lacks nothing
     of ``b``.
     """
-    # a new replica can skip all older messages (SKIPS_OLD_MESSAGES). It then has fewer gaps than the former single
-    # copy, but no additional message
+    # When a single copy is scaled up, some server versions let a new replica begin after all existing messages. Its
+    # numbers then differ from the leader's, but it has no message that the leader lacks
     was_single_copy = recorded.members == (leader.node,)
     has_skipped_old_messages = leader.first <= recorded.last < follower.first and leader.removed < follower.removed
     if was_single_copy and has_skipped_old_messages and not comparison.lag(leader, follower):

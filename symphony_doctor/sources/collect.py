@@ -154,7 +154,8 @@ class _Collector:
         else:
             # offline, only the stores can show the state of the meta group
             files = await _with_store_states(files, file_systems, extended_request, read_config=None)
-        # Verify the message blocks of some streams. A timeout during that would end the connection to a slow host.
+        # Verify the message blocks of some streams. This gets the longest timeout of any node, because an expired
+        # timeout would end the connection to a slow host.
         verifying_request = replace(request, seconds=self._longest_timeout)
         verified_files = await with_stored_copies(verifying_request, files, responses, self._hosts, self._mask)
         # record in each certificate chain which of its signers the doctor trusts

@@ -46,14 +46,15 @@ def find_restore_problem(
     At most one of the two texts is not empty. An unreadable archive counts as a failure. Of several changes, the
     last one is reported.
 
-    Only an archive in the format of NATS 2.15 is checked, and only until the thread's CPU time passes the
+    Only an archive in the format of NATS 2.15 (``ENTRIES``) is checked, and only until the thread's CPU time passes the
     ``deadline``. ``max_payload`` is the size of the largest message that the servers accept.
     """
     if saved.archive is None or not saved.archive.path.endswith(ENTRIES):
         return "", ""
     if thread_time() > deadline:
         return "", ""
-    # a stream that was saved message by message is from a server before 2.15, so the restore publishes each message
+    # For a server before 2.15, the doctor can write this format itself, by reading message after message. The restore
+    # then publishes each message again
     is_replayed = saved.method == "messages"
     replay_config = saved.config if is_replayed else {}
     warning = ""

@@ -114,8 +114,11 @@ def _checksum(content: bytes) -> str:
 async def install(shell: NodeShell, file: FileCopy, kept: str) -> None:
     """Replace a file atomically with a copy from another node. The old file stays at the backup path ``kept``.
 
-    The copy has the mode, the group and the owner of its source. But it goes to ``file.user``, who runs the receiving
-    server, unless root owns the source and that user can read it. Without a source, the file only goes to that user.
+    The copy gets the mode and the group of its source. Its owner is ``file.user``, who runs the receiving server. It
+    keeps the owner of the source only if that user is unknown or root, or if root owns the source and that user can
+    read it anyway.
+
+    If ``file.source`` is ``None``, the content stays, and the file only gets ``file.user`` as its owner.
     """
     what = f"write {file.path}"
     if file.source is None:

@@ -222,7 +222,9 @@ class Executor(Struct, frozen=True):
             return outcomes
 
         action = self.actions[batch[0].step.action]
+        # if the steps have started a server, find out whether it has deleted streams
         applied_steps = await self._with_losses_at_start(applied_steps)
+        # diagnose again, for at most ``settle`` seconds, until the effect of the steps shows
         verified = await verify_batch(
             self.session,
             applied_steps,
@@ -415,6 +417,7 @@ class Executor(Struct, frozen=True):
             await action_io.announce_changes(changed_nodes)
             message = await action.apply(step, action_io)
             if guard is not None and action.replaces_replicas:
+                # only the leader still has an original replica, so the guard may copy from it again if others differ
                 guard.copied_from(step["stream"], step["leader"])
         except (RepairRefused, RepairFailed, RepairUncertain, DoctorError) as error:
             return self._record_error(planned, error, action_io)
@@ -572,6 +575,7 @@ class Executor(Struct, frozen=True):
             running = [node for node in cluster.nodes if node.is_up]
             seconds = max(self.session.request.seconds, _LIST_STREAMS_SECONDS)
             servers = ledger.Servers(system_client, len(running), seconds)
+        # A scaling deletes no stream or consumer, so a missing one is attributed to a client (``allows_deletion``)
         return ledger.Ledger(
             client, servers, allows_deletion=True, notify=self.session.dialogue.warn, seconds=self.settle
         )
@@ -587,9 +591,11 @@ class Executor(Struct, frozen=True):
     def _action_io(
         self, client: JetStreamClient | None, record: StepJournal, stopped_together: Sequence[str] = ()
     ) -> StepIO:
-        """Return the requests, files and services that an action gets for the step of a journal record.
+        """Return the object through which an action sends requests, changes files and controls nodes, for one step.
 
-        ``stopped_together`` are the nodes that an undo needs down at once; the stop of one stops them all.
+        ``record`` writes the step's journal entries. ``stopped_together`` are the nodes that an undo needs down at
+        once; the stop of one stops them all. The last five arguments hand on optional functions of the executor that
+        only some actions call, such as the one that joins nodes to a cluster.
         """
         action = self.actions[record.template.action]
         return StepIO(
@@ -598,6 +604,7 @@ class Executor(Struct, frozen=True):
             self.repair_access,
             record,
             stopped_together=stopped_together,
+            # true if the plan has already judged what the action's stops do to the quorum
             stops_are_gated=action.stops_are_gated,
             join=self.join,
             compose=self.compose,

@@ -192,8 +192,7 @@ class Journal:
         """Read the entries of the journal, oldest first. A journal that does not exist has none.
 
         With ``containing``, only the lines with these bytes are decoded. Incomplete lines are skipped. Raises
-        ``InputError``
-        if the file cannot be read, or if a newer release has written a line.
+        ``InputError`` if the file cannot be read, or if a newer release has written a line.
         """
         content = read_file(self.path, _MAX_BYTES)
         if isinstance(content, Missing):

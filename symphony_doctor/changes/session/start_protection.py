@@ -152,6 +152,7 @@ class StartRisks(Struct, frozen=True):
         endangered = stored.keys() if may_delete_all else stored.keys() & unassigned
         other_nodes = _unchanged_peers(cluster, node, changed_with)
         raft_groups = set(await shell.names(raft_folder))
+        # a stream that the other nodes have completely needs no copy
         last_replicas = endangered - self._complete_on_nodes(other_nodes, cluster, stored, raft_groups)
         return await self._plan_restore_point(shell, node, store, stored, last_replicas, version=last_run.version)
 
@@ -208,6 +209,8 @@ class StartRisks(Struct, frozen=True):
         consumers = reported_consumers(*reliable_nodes)
         served_consumers = {(consumer.account, consumer.stream, consumer.name) for consumer in consumers}
         complete_streams = set()
+        # A stream counts if a majority of its replicas runs on those nodes. Its replicated consumers are then safe too,
+        # but each consumer with one replica must be served by one of those nodes
         for key in stored.keys() & risky_start.replicated_on(cluster, reliable_nodes, raft_groups):
             unreplicated_consumers = stored[key].persistent_consumers - stored[key].replicated_consumers
             if all((key.account, key.name, name) in served_consumers for name in unreplicated_consumers):
@@ -223,10 +226,11 @@ class StartProtection(StartRisks, frozen=True):
     notify: Callable[[str], None]
 
     async def keep(self, shell: NodeShell, at_risk: StreamsAtRisk, cluster: Cluster) -> None:
-        """Copy the streams at risk of a stopped node to a new restore point. Raises ``NodeFailed``.
+        """Before a node starts, copy the streams that its server may delete to a restore point. Raises ``NodeFailed``.
 
-        Then schedule the comparison of all its restore points, including those of earlier commands. For that, note
-        which streams the meta group knows before the start.
+        Then mark all restore points of the node as pending, including those of earlier commands. After the start,
+        they are compared with the store to find lost streams. That comparison must tell a loss from a deletion by a
+        client. So record in ``pending.assigned`` which streams the meta group knows before the start.
         """
         if at_risk.streams:
             timestamp = time.strftime("%Y%m%d-%H%M%S", time.gmtime())
@@ -244,8 +248,8 @@ class StartProtection(StartRisks, frozen=True):
             # a diagnosis cannot read the volumes of a stopped pod, but its shell can
             meta_folder = f"{self.raft_folder(node, at_risk.store)}/_meta_"
             assigned |= await logged_streams(shell, meta_folder)
-        # count only streams that were assigned at the earlier risky starts too: a client can have created one again
-        # since
+        # Keep only the streams that the meta group also knew when the other pending nodes started. Any other name can
+        # belong to a new stream that a client has created since then
         pending.assigned = frozenset(assigned).intersection(*assigned_at_other_starts)
 
     async def _take_over(self, shell: NodeShell, store: str) -> _PendingPoints | None:
@@ -268,6 +272,7 @@ class StartProtection(StartRisks, frozen=True):
             cluster = await self.observe()
             for shell in further_shells:
                 if node := node_at(cluster, shell):
+                    # add the restore points that earlier commands have left on this node to the pending ones
                     await self._take_over(shell, store_of(shell, node))
         if not self.state.pending:
             return {}
@@ -292,6 +297,7 @@ class StartProtection(StartRisks, frozen=True):
             cluster = await self.observe()
             if not await self._is_meta_leader_awaited(cluster):
                 break
+            # a server that is still loading its streams gets more time
             if any(node.loading for node in cluster.nodes):
                 attempt.extend(_LEADER_SECONDS)
 

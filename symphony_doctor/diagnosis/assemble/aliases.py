@@ -119,6 +119,7 @@ def _candidates_in_shared_lists(
             if address not in routes:
                 continue
             names = sorted(listener.node for listener in unreached if _may_belong_to(address, listener, probes))
+            # each node has only one address in the list, so two nodes cannot account for a third address
             if names and _has_node_without_address(unreached, candidates):
                 candidates[address] = tuple(names)
     return candidates

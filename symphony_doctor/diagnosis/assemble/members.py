@@ -254,8 +254,10 @@ def _names_at_silent_addresses(members: list[NodeDraft], routes: RouteMap) -> tu
     accounted_names = _accounted_names(members, unplaced_members, routes)
     unaccounted_peers = sorted(_peer_names(members, silent_addresses) - accounted_names)
     if not unaccounted_peers:
+        # no peer is missing, so such an address is usually a former one or a load balancer; drop those
         silent_addresses = _addresses_that_may_be_nodes(silent_addresses, members, routes)
-    # each known node whose own route address is unknown must be at one of these addresses
+    # An unplaced member is a known node whose own route address is unknown. Each must be at one of these addresses, so
+    # only the surplus addresses are further nodes
     further_addresses = silent_addresses[len(unplaced_members) :]
     if len(unaccounted_peers) == len(further_addresses):
         # it is not known which peer is at which address
@@ -421,11 +423,13 @@ def _without_domain(address: str) -> str:
 def _with_silent_addresses(
     members: list[NodeDraft], answers: Iterable[ServerAnswers], scope: RunScope
 ) -> list[NodeDraft]:
-    """Return the nodes, with the failures of the given client addresses that did not respond and belong to no node.
+    """Return the nodes, after accounting for the given client addresses that did not respond and belong to no node.
 
-    One such address and one node without a client address are matched. With several, each node without an address gets
-    all the failures. If every node has an address, each failed one becomes a further node, but only without
-    credentials: with them, the cluster itself lists its nodes.
+    If there is one such address, and one node without a client address, the address is that node's. With several,
+    each node without an address gets all the failures as the reason why it is unreachable.
+
+    If every node has an address already, each failed address becomes a further node. That is not done if the doctor
+    has credentials, because the cluster itself then lists its nodes.
     """
     attempts = _unowned_silent_addresses(members, answers)
     indexes_without_address = [index for index, member in enumerate(members) if member.node.client_url is None]

@@ -147,7 +147,8 @@ def _judge_quota(context: RequestContext, quota: Quota) -> Iterator[Note]:
     fix = f"{largest_streams.fix}. Otherwise raise the limit in the account JWT"
     cause = fault_note(title, fix, detail, is_sure=is_sure)
 
-    # the check JS009 reports the same limit, but its remedy only raises the limit, so its findings are shown second
+    # The check JS009 reports the same limit, but its remedy only raises the limit. ``ahead_of`` gives the cause the
+    # severity of those findings, so that its remedy, which frees room, is shown first
     findings = [note for note in context.finding_notes("JS009", is_sure=is_sure) if _is_account_finding(note)]
     yield ahead_of(findings, cause)
     yield from findings

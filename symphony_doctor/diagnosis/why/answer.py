@@ -62,10 +62,11 @@ def _servers_link(context: RequestContext) -> Iterator[Note]:
 
 
 def _logs_link(context: RequestContext) -> Iterator[Note]:
-    """Yield the recent warnings in the servers' logs that are about the request.
+    """Yield what the servers' logs show about the request, beginning with their recent warnings about it.
 
-    If the logs were searched for the user's error, also yield for each node the lines that contain the error, or that
-    its log lacks the error, or why its log could not be read.
+    If the logs were searched for the user's error, also yield the result for each node. A log that contains the
+    error gives a possible cause, preceded by the findings whose evidence quotes that error. Otherwise a note says
+    that the log lacks the error, or why it could not be read.
     """
     yield from warning_notes(context)
     lines_by_node = context.live.log_lines
@@ -94,15 +95,17 @@ def _findings_quoting_error(context: RequestContext) -> Iterator[Note]:
 
 
 def _logged_error_note(context: RequestContext, node: str, lines: list[str]) -> Note:
-    """Return a possible cause for the ``lines`` of a node's log that contain the user's error.
+    """Return a note with a possible cause, for the ``lines`` of a node's log that contain the user's error.
 
-    If the error always has the same cause (``is_exact``) and so has the last line, name that line's cause. Otherwise
-    refer to the timeline.
+    The table of known errors marks an entry ``is_exact`` if its cause holds for every line that matches. If both the
+    user's error and the last log line have such an entry, the note names the cause of the log line. Otherwise it
+    refers to the timeline.
     """
     error = context.error
     summary = f"The log of {node} has this text in {plural(len(lines), 'line')}"
     logged_error = known_error(lines[-1])
-    # the same words can have another cause on a route than on the connection of a client
+    # Even an exact cause is only possible here (is_sure=False), because the line may not be about the user's request.
+    # The same words can have another cause on a route than on the connection of a client
     if error.is_exact and logged_error is not None and logged_error.is_exact:
         detail = f"{summary}. The last: {lines[-1]}"
         return fault_note(logged_error.cause, logged_error.advice, detail, node, is_sure=False)
@@ -207,7 +210,9 @@ def answer_to(context: RequestContext) -> WhyAnswer:
         causes=tuple(note.cause for note in cause_notes if note.cause),
         setting=_explaining_setting(first_cause, restrictions) if first_cause else "",
         blames_setting=first_cause is not None and first_cause.is_setting,
+        # the cause is in the client's own request, which only `--listen` can show
         asks_to_listen=first_cause is not None and first_cause.asks_to_listen,
+        # the evidence contradicts the usual cause of the error; for example, the doctor finds a key that was not found
         contradicts_error=restrictions.contradicts_error or _read_contradicts_not_found(context),
     )
 
@@ -215,9 +220,11 @@ def answer_to(context: RequestContext) -> WhyAnswer:
 def _complete_links(context: RequestContext, notes_by_link: dict[str, list[Note]]) -> list[RequestLink]:
     """Return the links that have notes, in the order of the request, each with its most important note first.
 
-    A link counts as ruled out only if all its notes have passed. So this adds to ``notes_by_link`` an ``unchecked``
-    note for each remaining doubt: the error comes from the link, the client's request was not seen to pass the link,
-    or checks of the link were skipped.
+    A link is one thing that the request needs, such as its login or its stream. The report shows it as ruled out if
+    all its notes have passed. To prevent that where a doubt remains, this adds an ``unchecked`` note to
+    ``notes_by_link`` in three cases: the error is known to come from the link; the doctor's own repetition of the
+    request has not cleared the link, or the link has a possible cause or a restricting setting; or checks of the
+    link were skipped.
     """
     passed_links = _links_passed_by_doctor(context)
     links = []
@@ -246,6 +253,7 @@ def _judge_links(context: RequestContext, restrictions: Restrictions) -> dict[st
     error = context.error
     notes_by_link = {name: list(judge(context)) for name, judge in LINKS.items() if error.concerns(name)}
     for code in error.checks:  # the checks that can explain this error, according to errors.toml
+        # for some checks, a finding is only a possible cause; for others, only errors count and warnings do not
         is_sure = code not in error.only_possible
         findings = context.finding_notes(code, is_sure=is_sure, only_errors=code in error.only_errors)
         notes_by_link[error.first_link] += findings
@@ -256,6 +264,7 @@ def _judge_links(context: RequestContext, restrictions: Restrictions) -> dict[st
     if "stream" in notes_by_link:
         notes_by_link["stream"] = [*full_stream(context), *notes_by_link["stream"]]
 
+    # last come any further findings that can affect the request, and notes that list settings without blaming one
     _add_other_findings(context, notes_by_link)
     _add_listings_of_settings(context, restrictions, notes_by_link)
     return notes_by_link

@@ -102,9 +102,10 @@ class StreamReader:
         return self.can_ask_leader and self._client.can_publish(f"$JS.API.STREAM.INFO.{self.stream}")
 
     async def info(self, subjects: str = "") -> Evidence[StreamInfoWithSubjects]:
-        """Return the state of the stream, with the counts of the ``subjects`` that match a pattern.
+        """Return the stream's state, with the message count of each subject that matches the pattern ``subjects``.
 
-        The result is an absence if the stream does not exist.
+        The result is ``Missing`` if the request fails, and an absence if the stream does not exist. It is also
+        ``Missing`` if a replicated stream has no leader, because the response is then only the state of one replica.
         """
         request = f"$JS.API.STREAM.INFO.{self.stream}"
         reply = await self._request(request, {"subjects_filter": subjects} if subjects else {})

@@ -175,9 +175,8 @@ class MessageBlock:
             if offset + EMPTY_RECORD_BYTES > block_size:
                 break
             length, sequence, _time, subject_size = unpack_head(data, offset)
-            min_length = (
-                EMPTY_RECORD_BYTES + subject_size
-            )  # EMPTY is the size of a record with only its head and checksum
+            # an empty record has only its head and its checksum
+            min_length = EMPTY_RECORD_BYTES + subject_size
             if length >= HAS_HEADERS:  # the highest bit of the length is a flag
                 length -= HAS_HEADERS
                 min_length += _LENGTH.size  # such a record also stores the length of its headers

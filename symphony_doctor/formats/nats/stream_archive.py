@@ -445,9 +445,11 @@ class Archive:
 
     @cached_property
     def _is_deleted(self) -> Callable[[int], bool]:
-        """The test whether the record with a sequence in a tar file is deleted.
+        """A function that tells whether the message with a given sequence in a tar file is deleted.
 
-        The index alone decides if it has the checksum of its last block's last record, and so describes these blocks.
+        A snapshot has the message blocks and their index, which lists the deleted messages. The index stores the
+        checksum of the last record that it knows. If the last block ends with that checksum, the index describes
+        exactly these blocks, and decides alone. Otherwise the blocks must be read for their deletion records.
         """
         index = self.index
         last_block = self.blocks.get(index.last_block) if index else None

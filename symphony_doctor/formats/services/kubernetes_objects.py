@@ -356,6 +356,7 @@ class PodObject(ApiObject, frozen=True):
         mounts = self._mounts_of(container, volumes, is_read_only=is_read_only)
         if not mounts:
             return {}
+        # the pod ends by itself, in case nobody deletes it: soon if it only serves a diagnosis, late for a repair
         lifetime_seconds = _DEBUG_SECONDS if is_read_only else _REPAIR_SECONDS
         idle_container = _without_empty(
             name="files",

@@ -421,7 +421,7 @@ def repairs_of(findings: Iterable[Finding]) -> tuple[MergedRemedy, ...]:
             shared = shared_by_text.setdefault((text, remedy.risk, remedy.fix_host), _SharedRemedy({}, []))
             shared.remedies[remedy] = None  # a set that keeps its order
             shared.findings.append(finding)
-            shared.is_first |= position == 0
+            shared.is_first |= position == 0  # it is the preferred remedy of some finding, and not only a fallback
     similar_groups = by_key((shared.merge_key(), shared) for shared in shared_by_text.values())
 
     repairs: list[MergedRemedy] = []
@@ -479,6 +479,7 @@ def _merge_remedies(group: Sequence[_SharedRemedy]) -> Remedy:
     if shares_restart:
         # the last remedy contains the restart that all share
         last = group[-1].remedy
+        # if it is a procedure that does everything, with no separate edit before the restart, it stands for all
         if _is_whole_repair(last):
             return last
         costs = _distinct_costs(shared.remedy for shared in group)

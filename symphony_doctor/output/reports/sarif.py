@@ -63,6 +63,7 @@ def to_sarif(report: Report) -> str:
         "results": _results(report, rules, config_paths, base_directories),
     }
     document = json.dumps({"$schema": SCHEMA, "version": VERSION, "runs": [run]}, indent=2, allow_nan=False)
+    # escape "##", because a CI system would obey ##[command] in the output
     return without_commands(document) + "\n"
 
 

@@ -151,6 +151,7 @@ class JsonStream:
         if is_new:
             for class_name, count in Counter(type(item).__name__ for item in completed).items():
                 self._counts[class_name] += count
+                # so that ``add`` can recognise a later list that repeats this one
                 self._earlier_lists.setdefault(class_name, []).append(completed)
                 limit = self._limits.get(class_name)
                 if limit is not None and self._counts[class_name] > limit:

@@ -67,7 +67,12 @@ class RemovalRules(Struct, frozen=True):
 
     @classmethod
     def of(cls, config: StreamConfig) -> RemovalRules:
-        """Return the retention rules of a stream configuration."""
+        """Return the ways in which a stream with this configuration removes messages without leaving a record on disk.
+
+        ``is_trimmed`` means that a limit removes the oldest messages. ``has_every_sequence`` means that the server
+        writes a record for each sequence, which is assumed only for a stream with limits retention that is not a
+        mirror. The settings are JSON texts, and a missing or negative limit becomes 0.
+        """
         settings = dict(config.settings)
 
         def limit(name: str) -> int:
@@ -177,13 +182,19 @@ class ReplicaReader:
             self.queue.clear()
 
     def enter(self, block: MessageBlock) -> None:
-        """Make ``block`` the current block, and record its sequences and its damage."""
+        """Make ``block`` the current block, and update what is known about the sequences and the damage of the replica.
+
+        ``first`` and ``last`` are the range of sequences read so far; deleted messages count for ``last`` too.
+        ``_last_message`` is the highest sequence with an intact message, and ``_last_gap`` the highest one below it
+        without. After the last block, these values and ``_block_ends`` show whether the replica has lost messages.
+        """
         self.block = block
         self.position = 0
         sequences = block.sequences
         if sequences:
             if self.first is None:
                 self.first = sequences[0]
+            # where the block's last consecutive sequences begin: 7 for 3, 4, 7, 8
             run_start = _start_of_last_run(sequences)
             if run_start != self._last_message + 1:
                 self._last_gap = run_start - 1
@@ -259,6 +270,7 @@ class ReplicaReader:
             for damage, sequences in self._losses(index, retention):
                 short_blocks.append(damage)
                 lost += sequences
+        # the checksum of the index is verified only now, when there is something to report
         if not short_blocks or not is_intact(self._index_content, self.replica.config.name):
             return []
         self.lost = lost
@@ -287,9 +299,13 @@ class ReplicaReader:
         return has_later_records or (block is not None and index.last in block.deleted)
 
     def _losses(self, index: BlockIndex, retention: RemovalRules) -> Iterator[tuple[BlockDamage, list[int]]]:
-        """Yield each block of the index whose last messages are not on disk, with the sequences of those messages.
+        """Yield each block whose last messages are listed in index.db but are not on disk, with their sequences.
 
-        The lists stop at about ``MAX_MESSAGES`` in total, but always tell one missing message from several.
+        A block is omitted if that proves no loss: it was not read to its end, the server itself may have deleted it,
+        or the last missing message counts as removed.
+
+        All lists together have about ``MAX_MESSAGES`` sequences at most. Each may still have two, because a server
+        itself deletes a block with only one message, so that case must stay recognisable.
         """
         numbers_on_disk = set(self._block_numbers)
         lost_count = 0

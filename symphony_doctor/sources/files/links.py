@@ -87,9 +87,11 @@ def _is_shared(folder: PathEntry) -> bool:
 
 
 def _is_open_to(owner: PathEntry, real: str, home: str, entry_at: Callable[[str], PathEntry | None]) -> bool:
-    """Tell whether the owner of a node can read the file at ``real``, or owns the directory there.
+    """Tell whether the owner of a node's directory has access to the resolved path ``real`` without root.
 
-    That user must also be able to enter each directory above it, up to the first that it shares with ``home``.
+    Only then may root follow a link to it that this user controls. The user must be able to read a file, and must
+    own a directory. The user must also be able to enter each directory above ``real``, up to the first that also
+    contains ``home``, the node's directory. ``entry_at`` returns the mode and the owner at a path.
     """
     target = entry_at(real)
     if target is None or not _permits(target, owner, _READ):

@@ -60,7 +60,7 @@ class PartialRead(ABC):
             self._leave_out(previous.item)
         try:
             self._read(current)
-            # raises RelievedError if this thread was replaced or stopped meanwhile
+            # raises ReaderReplacedError if this thread was replaced or stopped meanwhile
             self._check(current)
         except ReaderReplacedError:
             return
@@ -114,7 +114,7 @@ async def settle(part: PartialRead, deadline: Deadline) -> None:
             )
             await asyncio.gather(*finished)  # raises the error of a reader that has failed
             if finished and part.is_complete:
-                # only a deadline that can be extended has a bound
+                # ``bound`` is the most seconds to which progress can extend the deadline; 0 for a fixed deadline
                 is_timeout_flexible = deadline.bound != 0
                 if readers and is_timeout_flexible:
                     # a file that was skipped may only be slow, so its reader gets some more time

@@ -47,14 +47,15 @@ Ask = Callable[..., Awaitable[Evidence[InEffectResponse]]]
 async def imports(ask: Ask, tokens: Sequence[Token], busy: Collection[str]) -> dict[str, tuple[Share, ...]]:
     """Return the valid imports that a server has in effect for a sample of the accounts in ``tokens``, by account key.
 
-    Each account costs a request, so only a few are queried. An account that the server has not loaded is omitted.
+    ``ask`` queries that server. Each account costs a request, so only a few are queried: first those with unusual
+    imports and exports, then the ``busy`` ones. An account that the server has not loaded is omitted.
     """
     accounts = _sample_importing_accounts(tokens, busy)
     responses = await asyncio.gather(*(ask("ACCOUNTZ", account=account) for account in accounts))
     imports_by_account = {}
     for account, response in zip(accounts, responses, strict=True):
         detail = response.value.account_detail if isinstance(response, Seen) else None
-        # an account that the server knows only from its routes counts as expired
+        # a server reports an account as expired if it knows it only from its routes, and has not loaded its JWT
         if detail is not None and not detail.expired:
             valid_imports = [
                 Share(entry.type, entry.subject, entry.account) for entry in detail.imports if not entry.invalid

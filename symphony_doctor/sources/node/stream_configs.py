@@ -132,13 +132,19 @@ class StreamConfigReader:
         return streams
 
     def _read_cached(self, data: bytes, parse: Callable[[], StreamConfig]) -> StreamConfig:
-        """Return the configuration in the JSON ``data``. Call ``parse`` only if the cache cannot provide it.
+        """Return the stream configuration in the JSON ``data``. Call ``parse`` only if the cache cannot provide it.
 
-        Most streams differ only in their names, so the key of the cache is the JSON with a NUL in place of the name.
+        Most streams differ only in their names. So the key of the cache is the JSON after the name, with a NUL
+        wherever the name recurs. A cache entry has the ``first`` configuration with that key, and all results so far
+        ``by_name``.
+
+        An entry ``is_general`` if the name recurs only in subjects, where the parsed settings have the placeholder
+        ``OWN_NAME``. Another stream then gets a renamed copy of ``first``. Otherwise each name is parsed once.
         """
         head = _HEAD.match(data) if len(data) <= _MAX_CACHED_BYTES else None
         if head is None:
             return parse()
+        # for example KV_orders and orders: the subjects of a bucket have its name without KV_ or OBJ_
         name, name_without_prefix = head.groups()
         cache_key = data[head.end() :].replace(name_without_prefix, b"\0")
         similar = self._similar_configs.get(cache_key)

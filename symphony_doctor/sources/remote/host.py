@@ -103,9 +103,10 @@ def split_location(location: str) -> tuple[str, str]:
 
 
 def parse(text: str, *, sudo: bool = False) -> tuple[SshHost, Path]:
-    """Parse ``ssh://[USER@]HOST[:PORT][/DIR]`` into the host and the directory. Raises ``SshUrlError``.
+    """Parse ``ssh://[USER@]HOST[:PORT][/DIR]`` into the host and the directory.
 
-    Without a directory in the URL, the directory is ``NO_DIRECTORY``.
+    Without a directory in the URL, the directory is ``/``, which means that the doctor searches the host for its
+    nodes. Raises ``SshUrlError`` for an invalid host, user or port, and for a directory with control characters.
     """
     from urllib.parse import unquote  # noqa: PLC0415 - only where there is a URL
 

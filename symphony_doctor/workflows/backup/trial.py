@@ -243,6 +243,7 @@ async def _test_stream(loader: Loader, saved: SavedStream, account: str, servers
             # FULL only means that a limit is reached, not that data differs
             if difference.kind is not DifferenceKind.FULL:
                 raise InputError(difference.text)
+        # the servers must also accept the configuration that a real restore sets after the load
         await loader.client.update_stream(loaded.config)
     finally:
         await delete_stream()

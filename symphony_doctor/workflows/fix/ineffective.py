@@ -14,9 +14,11 @@ from symphony_doctor.workflows.fix.restarts import restarts_for
 
 
 def ineffective_remedies(rounds: Sequence[Round], final: Report) -> Iterator[tuple[ReportedFinding, Remedy]]:
-    """Yield each root finding that still recommends what a round has done for it, with that remedy.
+    """Yield each root finding of the ``final`` report with a remedy that `fix` has applied to it without effect.
 
-    Only the rounds after the last successful start or restart count, because a second attempt can succeed after that.
+    A round is one diagnosis with its repairs. The rounds are searched from the last one backwards. The search ends
+    at a round that has repaired a finding by starting or restarting nodes, because a remedy that failed before that
+    can work at a second attempt. A finding counts only if it still concerns the same nodes.
     """
     remaining_ids = {reported.id for reported in final.findings}
     for round_ in reversed(rounds):

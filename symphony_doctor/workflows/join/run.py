@@ -109,10 +109,14 @@ async def join(request: JoinRequest, session: ChangeSession) -> int:
 
 
 async def join_for_fix(change: ConfirmedChange, shells: Sequence[NodeShell]) -> str:
-    """Make a cluster of nodes that keeps the data of the first one, as a confirmed step of `fix`.
+    """Join nodes to one cluster that keeps the data of the first one, the primary. This is a confirmed step of `fix`.
 
-    The first node is the primary. If it is down, or must restart to load a signing key for the system account, stop the
-    others and start it alone first. Return a sentence on the result. Raises ``RepairFailed`` or ``RepairUncertain``.
+    The join needs a running primary, and a user of its system account. Without a given user, one is made from the
+    primary's seeds; with ``--system-key``, that waits until the primary runs. If the primary is down, or must
+    restart to load a signing key for that account, stop the others and start it alone first.
+
+    Return a sentence on the result. Raises ``RepairFailed`` after an error, and ``RepairUncertain`` if the join was
+    declined or is not complete.
     """
     fix_session = change.session
     primary, *others = shells
@@ -123,8 +127,10 @@ async def join_for_fix(change: ConfirmedChange, shells: Sequence[NodeShell]) -> 
     if credentials is None and not fix_session.options.system_key:
         credentials = await system_user(fix_session.access, primary_only)
     session = _join_session_within_fix(fix_session, credentials)
-    # a join refuses new nodes that it only presumes, but the confirmed plan of `fix` has named these
+    # A join refuses new nodes that --ssh has only found through a route (``is_presumed``). Here the operator has
+    # confirmed a plan that names them
     named_shells = tuple(replace(shell, place=replace(shell.place, is_presumed=False)) for shell in shells)
+    # the primary lacks the key, and has no quorum, so that its restart interrupts no service
     restarts_for_key = credentials is None and _should_restart_for_key(primary_only, fix_session)
     is_primary_up = any(node.is_up for node in primary_nodes)
     try:
@@ -199,17 +205,18 @@ async def _are_up(request: JoinRequest, session: ChangeSession) -> bool:
 
 
 async def _begin(request: JoinRequest, last: JoinRecord | None, file: RecordFile, session: ChangeSession) -> int:
-    """Plan a new join, print the plan, and run as much of it as the mode allows. Return the exit status.
+    """Plan a new join, print and check the plan, and run as much of it as the mode allows. Return the exit status.
 
-    A dry run ends after the plan, and ``--config-only`` only writes the files. ``last`` is the record of the
-    previous join.
+    A dry run ends after the plan. If the nodes are one cluster already, only the temporary signing keys of the
+    ``last`` join, the previous one, are removed. ``--config-only`` only writes the files. Otherwise the join is
+    confirmed and executed.
     """
     join_id = f"{time.strftime('%Y%m%d')}-{secrets.token_hex(2)}"
     is_offline = request.mode is Mode.CONFIG_ONLY and session.request.credentials is None
     replaced = () if is_offline else request.replaced
     plan = await plan_join(request.shells, request.addresses, session, replaced, join_id)
     record = _new_record(request, plan, join_id, last)
-    propose_keys(session)
+    propose_keys(session)  # turns on --temporary-keys if a person will confirm the plan
     moves_streams_aside = bool(plan.held)
     leaves_too_few_replicas = bool(plan.limited)
     if moves_streams_aside or leaves_too_few_replicas:
@@ -221,6 +228,7 @@ async def _begin(request: JoinRequest, last: JoinRecord | None, file: RecordFile
     stops_nodes = plan.state is not None and request.mode is not Mode.CONFIG_ONLY and not plan.is_complete
     await check_plan(plan, session, stops=stops_nodes)
     if plan.replacement is not None and stops_nodes:
+        # for --replace, record the former hosts, and find backups of the streams that were lost with them
         await _prepare_replacement(request, plan.replacement, context)
 
     async def verify_plan() -> None:
@@ -255,7 +263,12 @@ async def _finish_dry_run(plan: JoinPlan, context: JoinContext, *, stops_nodes: 
 
 
 def _new_record(request: JoinRequest, plan: JoinPlan, join_id: str, last: JoinRecord | None) -> JoinRecord:
-    """Return the record of a planned join. It takes over the temporary keys that the ``last`` join has left."""
+    """Return the record of a planned join, from which an interrupted join can be continued or undone.
+
+    ``grows`` means that the primary is a member of a cluster already. ``inherits`` means that the new nodes get the
+    names of the members that are down, and a copy of the primary's store. The record takes over the temporary
+    signing keys that the ``last`` join has left, so that they can still be removed.
+    """
     return JoinRecord(
         mark=join_id,
         places=request.places,
@@ -276,8 +289,9 @@ async def _confirm_and_join(
 ) -> int:
     """Get all confirmations, lock the nodes, check again that they may stop, and join them. Return the exit status.
 
-    ``verify_plan`` runs under the locks, and raises if the cluster has changed since the plan.
-    ``is_replacement`` means ``--replace``.
+    If the join lacks access to an account or a permit, print the options that supply it, and raise ``Declined``.
+    ``verify_plan`` runs under the locks, and raises if the cluster has changed since the plan. ``is_replacement``
+    means ``--replace``.
     """
     if await _lacks_options(plan, context):
         raise Declined("Nothing was changed")
@@ -290,6 +304,7 @@ async def _confirm_and_join(
         else:
             # test the login to each account; that can take minutes, so the stops are checked afterwards
             await context.enter_accounts(check_stops_again)
+        # from here on, the record lets a later call continue an interrupted join
         context.complete(Phase.RECORDED)
         return await _execute(context)
 
@@ -365,7 +380,12 @@ async def _resume(request: JoinRequest, record: JoinRecord, file: RecordFile, se
 
 
 def _require_resumable(request: JoinRequest, record: JoinRecord) -> None:
-    """Raise ``UsageError`` unless the request can continue the interrupted join in the record."""
+    """Raise ``UsageError`` unless the request can continue the interrupted join in the record.
+
+    The request must name the same nodes in the same order (``places``), and must be a real join: not a dry run and
+    not ``--config-only``. If an undo was interrupted, only ``--undo`` can continue. For a join with ``--replace``,
+    the error shows the whole command.
+    """
     has_other_nodes = record.places != request.places
     if has_other_nodes and record.replaced:
         options = (f"--replace={name}" for name in record.replaced)
@@ -383,11 +403,16 @@ def _require_resumable(request: JoinRequest, record: JoinRecord) -> None:
 
 
 async def _verify_resumed_join(context: JoinContext) -> None:
-    """Check the directories, versions, room and stops again for the steps ahead. Raises ``InputError``."""
+    """Check that an interrupted join can safely continue, before it changes anything. Raises ``InputError``.
+
+    No two nodes may share a directory. If the join forms a new cluster and has not written all files yet, the nodes
+    must run a tested NATS version, and the disks must have room. If it has only been recorded so far, the nodes must
+    also be able to stop and start again.
+    """
     record = context.record
     session = context.session
     await require_own_directories(context.nodes)
-    # the version matters only while the files of a new cluster are still to be written
+    # ``grows`` means that the join extends a working cluster
     if not record.grows and Join(context).is_before_start:
         record.server_version = await require_tested(context.nodes, session.request, record.server_version)
         if not record.server_version:
@@ -404,7 +429,10 @@ async def _verify_resumed_join(context: JoinContext) -> None:
 async def _recorded_context(
     request: JoinRequest, record: JoinRecord, file: RecordFile, session: ChangeSession
 ) -> JoinContext:
-    """Rebuild the context of a recorded join from the nodes' files. Propose temporary keys if a person can agree."""
+    """Return the context in which an interrupted join continues: read the nodes again, and plan them as recorded.
+
+    If a person will confirm, first turn on ``--temporary-keys``, and print what these signing keys do.
+    """
     if session.dialogue.can_ask and not session.options.temporary_keys:
         propose_keys(session)
         session.dialogue.notify("Accounts without credentials get a temporary signing key, which is removed again.")
@@ -455,7 +483,11 @@ async def _is_blocked(context: JoinContext) -> bool:
 
 
 async def _execute(context: JoinContext) -> int:
-    """Run the remaining steps of a confirmed join, and return the exit status. Raises ``JoinFailed``."""
+    """Run the remaining steps of a confirmed join, print the result, and return the exit status.
+
+    If a step fails, raise ``JoinFailed``. Its message has the cause, the step's sentence on the undo or on how to
+    continue, and what the runner has reverted (``way_back``). After an interrupt, print how to continue.
+    """
     session = context.session
     join = Join(context)
     config = context.primary.after.config

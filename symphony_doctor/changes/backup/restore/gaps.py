@@ -63,7 +63,8 @@ def _limits_stream_lacks_messages(backup: Backup, saved: SavedStream, live: Stre
     added = _added_since_backup(saved, live)
     has_every_message = live.messages >= saved.messages + added
     if has_every_message:
-        # the added messages can be delete markers, which leave the count intact unless the bucket's history is 1
+        # Deleting a key of a bucket adds a delete marker and keeps the older values, so the count does not show it.
+        # Only with a history of 1 does the marker replace the value
         can_hide_deletions = saved.is_bucket and live.config.get("max_msgs_per_subject", 0) != 1
         return None if added and can_hide_deletions else False
     may_be_overwritten = _may_be_overwritten(saved, live, added=added, removed=_fewest_removed(saved, live))

@@ -135,11 +135,10 @@ def typed_value(key: str, value: str) -> nats_config.Value | None:
 
 
 def _take_identity(step: ActionStep, content: bytes, files: _FileCache) -> bytes:
-    """Return the new content of a configuration file that gets the identity of the file ``step["from"]``.
+    """Return the new content of a configuration file that gets the identity of another node's file, ``step["from"]``.
 
-    A nats.config gets only the identity keys of that source. A symphony.config becomes a copy of the source, except
-    for its
-    own UI port, which differs on each node.
+    A nats.config gets only the keys that define the identity, such as the operator and the system account. A
+    symphony.config becomes a copy of the source, except for its own UI port, which differs on each node.
     """
     source = files[step["from"]]
     if source is None:
@@ -190,8 +189,7 @@ def _change_setting(
     """Return the ``content`` of a nats.config after a change that sets or removes a key, or edits an item of a list.
 
     The result is parsed with ``parse``, to verify that the key has the intended value and nothing else has changed.
-    Raises
-    ``EditError`` or ``FormatError``.
+    Raises ``EditError`` or ``FormatError``.
     """
     keys = tuple(change.key.split("."))
     text = _decode(content)
@@ -203,6 +201,7 @@ def _change_setting(
         _verify_edit(old_config, new_config, keys, lambda _, after: nats_edit.texts(after) == new_items)
         return new_text.encode()
 
+    # the parsed value that the key must have afterwards; None for "unset", and for a value that the server would refuse
     expected = typed_value(change.key, change.value) if change.operation == "set" else None
     if change.operation == "unset":
         new_text = nats_edit.remove_key(text, path, keys)

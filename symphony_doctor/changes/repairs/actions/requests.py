@@ -76,7 +76,8 @@ def _target(step: ActionStep, action_io: ActionIO) -> RequestTarget:
     """Return the stream or consumer of a step, with the client, values and journal that its request needs."""
 
     def backup_path() -> Path:
-        """Return a path for a backup next to the journal, named after a new marker file with the id of the step."""
+        """Return a path for a backup of the stream, in the journal's folder and unique to this step."""
+        # ``keep`` stores the id of the step (``mark``) in that folder, in a file that is named by its SHA-256
         marker_file = action_io.keep(f"{action_io.mark}\n".encode())
         return Path(marker_file).with_suffix(".backup")
 

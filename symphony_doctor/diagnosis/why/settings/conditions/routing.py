@@ -54,7 +54,12 @@ def queue_groups(setting: RequestSetting) -> str:
 
 
 def _repliers(setting: RequestSetting) -> tuple[int, bool]:
-    """Return how many subscribers get each request to an export, and whether one sends several messages for each."""
+    """Return two signs that a request to an exported service gets several replies.
+
+    The first is the number of subscribers that get each request. The second is whether one of them sends at least
+    twice as many messages as it receives. The ``hop`` is the exported subject with its subscriptions and their
+    clients; without one, there is no sign.
+    """
     hop = setting.owner.hop
     if hop is None:
         return 0, False
@@ -90,10 +95,11 @@ def passes_one_reply(setting: RequestSetting) -> bool:
 
 
 def _is_dead_end(setting: RequestSetting, subject: str) -> bool:
-    """Tell whether the request cannot work if it ends up on ``subject`` in the account of a mapping.
+    """Tell whether the request fails if a subject mapping of its account delivers it to ``subject``.
 
-    That is so if a library expects its own subject unchanged, if the request's stream does not take the subject, or if
-    the servers prove that the subject has no subscriber.
+    ``mapped.subject`` is the subject that the request had before the mapping. The request fails if the mapping
+    changes a subject that client libraries rely on, if the request's stream does not listen on ``subject``, or if
+    the servers prove that ``subject`` has no subscriber. Return false if the setting is not about a mapping.
     """
     context = setting.context
     account = setting.owner.account

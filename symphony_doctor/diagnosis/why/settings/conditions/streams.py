@@ -197,10 +197,11 @@ def is_smaller_than_origin(setting: RequestSetting) -> bool:
 
 
 def hides_messages(setting: RequestSetting) -> bool:
-    """Tell whether a stream's subject transform stores messages under subjects where readers do not look for them.
+    """Tell whether a stream's subject transform may store messages under subjects where readers do not look for them.
 
-    That is so in a bucket, after "not found", if the destination merges all subjects into one, or if the named
-    consumer filters for the subjects from before the transform.
+    ``setting.value`` is the destination of the transform. Any transform is suspect if the stream is a bucket, or if
+    the client's error is that a message or key was not found. Otherwise it is suspect if the destination is one
+    fixed subject, or if the client's consumer still filters for the subjects from before the transform.
     """
     context = setting.context
     stream = setting.owner.stream
@@ -208,6 +209,7 @@ def hides_messages(setting: RequestSetting) -> bool:
         return False
     if is_bucket(setting) or is_not_found(setting):
         return True
+    # a wildcard, $1 or {{wildcard(1)}} carries a part of the original subject over
     has_placeholder = re.search(r"[*>$]|\{\{", setting.value)
     merges_all_subjects = not has_placeholder
     return merges_all_subjects or _filters_for_untransformed_subjects(context, stream)
