@@ -339,11 +339,11 @@ def _align_remedy(file: str, difference: SettingDifference, settings: Settings) 
     ``difference.odd`` names the deviating nodes. ``difference.model`` is the node to copy from, and ``None`` if no
     value is known to be right.
     """
-    # this is the key with which JetStream encrypts the store
+    # a server cannot read an encrypted store without jetstream.key, so that key is only added and never removed
     if difference.path == _STORE_KEY:
         return _add_store_key_remedy(file, difference)
+    # copying one node's allowed origins could remove an address, whose users could then no longer connect
     if difference.path[:2] == _ORIGINS:
-        # users whose address is removed can no longer connect
         key = ".".join(_ORIGINS)
         change = f"set {key} to one list that has every address that users open"
         # ``values`` has all nodes, so all of them are edited

@@ -232,6 +232,7 @@ def _effective_loss_finding(cluster: Cluster, key: str, settings: Mapping[str, D
         remedies=remedy,
         severity=Severity.ERROR,
     )
+    # if all running nodes have lost the setting, this finding explains the others about the same edit
     return _as_root_cause(cluster, finding, first_setting)
 
 

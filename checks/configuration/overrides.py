@@ -94,6 +94,7 @@ def _outlasts_restart(cluster: Cluster, node: Node, setting: effective.Effective
     next_start_differs = unit is not None and (unit.is_edited or unit.outside_process is not None)
     if next_start_differs:
         return False
+    # no option is seen to set the value, so it counts only if other evidence shows that the start overrides the file
     return _is_invisible_override(node, setting)
 
 

@@ -47,6 +47,7 @@ def purge_removed(cluster: Cluster, mirror: Stream, origin: Stream, first_sequen
         preconditions=(login(cluster, mirror.account),),
         costs=("The mirror may have their only copy",),
     )
+    # add the purge request that `fix` sends in place of the command
     return with_request(remedy, "purge", mirror, seq=first_sequence)
 
 
@@ -64,6 +65,7 @@ def expire_alike(cluster: Cluster, mirror: Stream, origin: Stream) -> Remedy:
         preconditions=(login(cluster, mirror.account),),
         costs=("The mirror removes the expired keys, of which it has the only copy",),
     )
+    # add the stream update that `fix` sends in place of the command
     return with_request(remedy, "update", mirror, **settings)
 
 
@@ -76,7 +78,8 @@ def set_ttl(mirror: StreamConfig, nanoseconds: int) -> Nats:
     seconds = nanoseconds / timing.NANOSECONDS
     seconds_without_trailing_zeros = f"{seconds:f}".rstrip("0").rstrip(".")
     ttl = f"{seconds_without_trailing_zeros}s"
-    # the `kv edit` below passes --metadata, which could replace that of the mirror
+    # Old versions of `nats kv edit` would drop the mirror setting. ``_ONLY_NEW_VERSIONS`` is a --metadata option that
+    # they do not know, so they fail instead. But that option could replace the mirror's own metadata
     has_metadata = any(path.startswith("metadata.") for path, _ in mirror.settings)
     if is_plain_bucket(mirror) and not has_metadata:
         bucket = mirror.name[len("KV_") :]

@@ -65,6 +65,7 @@ def _correct_port(cluster: Cluster, route: ConfiguredRoute, nodes: tuple[str, ..
     """
     host, _, port = route.address.rpartition(":")
     target_port = _running_or_written_port(target)
+    # in a container or behind a NAT, the route may rightly use another port than the one that the node listens on
     if _may_have_forwarded_port(target) or not target.is_up:
         return None
     if target_port is None or str(target_port) == port:

@@ -141,7 +141,8 @@ def _remedies(cluster: Cluster, node: str, buckets: tuple[str, ...]) -> tuple[Re
     if is_saved(cluster, streams):
         return restore, create
 
-    # no backup is known to have the buckets, so creating them comes before the restore
+    # No backup is known to have the buckets, so creating them comes before the restore. Before both, offer to read the
+    # nodes with mirrors, which shows whether those mirrors can be rebuilt
     return *_read_nodes_with_mirrors(cluster, mirrors), create, restore
 
 

@@ -159,6 +159,7 @@ def _only_copy_finding(
         loss = f"the only {verb(len(streams), 'copy', 'copies')} of {stream_names(streams)} would be lost"
         nodes = replica_nodes
         remedies = [*_replace_lost_machines(cluster, replica_nodes), bring_back(cluster, replica_nodes, streams)]
+        # peers that are no longer nodes of the cluster can also be removed, with the loss of their streams
         remedies += _give_up_removed(cluster, replica_nodes, streams, renamed)
     return node_finding(
         title=f"{plural(len(streams), 'stream')} {verb_phrase} only on {listing(replica_nodes)}",
@@ -167,6 +168,7 @@ def _only_copy_finding(
         nodes=nodes,
         evidence=stream_evidence(replica_nodes[0], "the state of the meta group", "a copy on a running node", streams),
         remedies=remedies,
+        # a claim repeats the title in machine-readable form, so it is made only if the stores prove it
         claims=() if nodes_to_read else (claim_on(ClaimKind.ONLY_COPY, streams, replica_nodes),),
     )
 
@@ -239,6 +241,8 @@ def _emptied_disk_finding(
         "Restore its storage from a backup first.",
         nodes=(name,),
         evidence=stream_evidence(name, node_of(cluster, name).store.where, "the directory of the stream", streams),
+        # the alternatives: replace the machine, restore its storage, start it without the data, or start it and then
+        # restore the streams from a backup
         remedies=(
             *replace_machines(cluster, emptied=(name,), loss=only_in_backups(streams)),
             restore_storage(cluster, name),

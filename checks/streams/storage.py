@@ -242,6 +242,7 @@ def _server_limit_finding(
         detail += f"{largest} Replicas that could not write stay stopped until the next start."
         # the largest streams are known, so limiting them is the alternative to a higher limit
         if largest:
+            # the replicas that could not write need a restart; naming the node lets the gate judge that restart
             remedies = (raise_setting, replace(_LIMIT_STREAM, restarts_by_hand=(node,)))
         if limit.percent >= _LIMIT_REACHED_PERCENT:
             subject = Subject("node", node)  # the server stops replicas, so the node itself is affected
@@ -259,6 +260,7 @@ def _server_limit_finding(
         f"{format_size(limit.used_bytes)} {usage} of {format_size(limit.max_bytes)}",
         detail=detail,
         subject=subject,
+        # the key of nats.config whose running value leads to this finding
         from_settings=(f"jetstream.{setting}",),
         evidence=EvidenceEntry(node, report.where, expected, f"{limit.percent:.0f} % {usage}"),
         remedies=remedies,

@@ -148,7 +148,11 @@ def _mirror_exports() -> list[dict[str, str]]:
 
 
 def mirror_imports(user_key: str, symphony_key: str) -> list[dict[str, str]]:
-    """Return the imports by which a user account mirrors the system buckets."""
+    """Return the imports by which a user account mirrors the system buckets of the Symphony account.
+
+    A mirror needs three: the API that creates its consumer on the origin, the flow control of that consumer, and the
+    subjects on which the messages are delivered to this account.
+    """
     service = {"account": symphony_key, "type": "service"}
     local = f"{MIRROR_API}.CONSUMER.>"
     return [

@@ -28,6 +28,7 @@ async def fill(lab: LabServers, users: Sequence[str], mirror_replicas: int) -> N
         for name in users:
             lab.add_account(name)
         await asyncio.gather(*(control.push_account(system, account.jwt, expect=count) for account in lab.keys.users))
+        # each server must load an account before its first stream is created, or it can omit a replica
         for name in ("symphony", *users):
             await load_account(lab, name)
         async with lab.client("symphony") as symphony:
@@ -35,8 +36,10 @@ async def fill(lab: LabServers, users: Sequence[str], mirror_replicas: int) -> N
             await buckets.create_buckets(symphony, names, lab.replicas)
         await asyncio.gather(*(fill_user(lab, name, mirror_replicas) for name in users))
     await wait_current(lab, within=_STREAMS_WITHIN, stuck=_REPLICA_WITHIN)
-    # on a busy machine, a mirror's first request to its origin can be lost, and it would wait long before the next
+    # On a busy machine, a mirror's first request to its origin can be lost, and it would wait long before the next. So
+    # wait for the mirrors to connect, and create those again that stay idle
     await mirrors.reconnect(lab, grace=_MIRRORS_WITHIN)
+    # a healthy server may not have written the files of its streams yet
     await _require_files(lab)
 
 

@@ -133,6 +133,7 @@ def _dropped_store_dir(cluster: Cluster, node: Node) -> Iterator[SeparatingSetti
     store = store_in_use(node)
     if not store or store.endswith(_DEFAULT_STORE):
         return
+    # a command-line option can set the store too, so require a sign that the file once had the setting
     if _file_had_store_dir(cluster, node):
         yield SeparatingSetting(
             STORE_DIR, running=store.removesuffix("/jetstream"), written="not set", where=jetstream_block.where

@@ -61,9 +61,12 @@ def check_preconditions(cluster: Cluster, steps: Iterable[AnyStep]) -> Precondit
     changed_nodes: set[str | None] = set()
     identity = DataIdentity(cluster)
     for step in steps:
+        # the node whose files the step reads; None if an earlier step changes them, because the evidence is then
+        # outdated
         input_node = _unchanged_input_node(cluster, step, changed_nodes)
         if _has_nothing_to_move(step, input_node):
             continue
+        # a fault of the node's systemd unit is reported by another check than the faults of files below
         if unit_fault := _wrong_unit(cluster, step):
             return PreconditionCheck(
                 steps=(), failed_precondition=unit_fault, causes=frozenset({(_CHECK_OF_UNITS, step.node or "")})

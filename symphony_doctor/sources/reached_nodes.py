@@ -29,9 +29,8 @@ async def prepare_tunnels(
 ) -> None:
     """Prepare this command's SSH tunnels to the nodes on other machines, and read those nodes' certificates.
 
-    If no node is on this machine, most connections need a tunnel, so the tunnels also log in at once.
-
-    ``files`` is what was read of the nodes. The doctor is "outside" if all nodes are on other machines.
+    ``files`` is what was read of the nodes. If all nodes are on other machines (``is_outside``), most connections
+    will need a tunnel. The tunnels then log in right away, while the certificates are read.
     """
     other_machines = _ssh_hosts_on_other_machines(nodes, hosts)
     if not other_machines:

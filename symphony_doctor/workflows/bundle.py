@@ -234,6 +234,7 @@ def collection_of(request: Request, cluster: Cluster) -> Collection:
         options=options,
         working_directory=str(Path.cwd()) if has_relative_path else "",
         places=tuple(node.place for node in request.directories),
+        # the node directories whose service command is known, from the inventory or a container
         controlled=tuple(node.place for node in request.directories if node.service),
         accounts=tuple(by_account(given_credentials)),
     )
@@ -384,7 +385,9 @@ async def make_bundle(request: Request, output: Path | None, options: BundleOpti
     )
     path = output if output is not None else Path(default_file_name(shown_name(host), snapshot.observed_at))
     manifest = write_bundle(path, manifest, files, secrets)
+    # the real name of each pseudonym goes to a separate file on this machine, outside the bundle
     names_path = write_names(path, pseudonyms.mapping, os.environ) if pseudonyms is not None else None
+    # the sentences that tell the user what the bundle lacks
     lacking = (
         *missing_evidence_lines(coverage(cluster), cluster.unseen),
         *_not_collected(cluster, request),

@@ -69,10 +69,12 @@ def _route_steps(state: RemovalState, accepted_risks: AcceptedRisks) -> list[Cha
     """
     removal = state.removal
     steps: list[ChangeStep] = []
+    # ``routes`` are still in a nats.config; ``unread`` are the nodes that use such a route and whose file was not read
     if removal.routes or removal.unread:
         steps.append(RemoveRoutes(state))
     if removal.routes and _object_with_routes(state.session.cluster):
         return steps
+    # these nodes still run with the route. After their restarts, all replicas are compared with their earlier state
     if removal.restarts:
         steps += [DropRoute(name, state, accepted_risks) for name in in_order(state.session.cluster, removal.restarts)]
         steps.append(CompareReplicas(state))
@@ -94,6 +96,7 @@ async def remove_for_fix(change: ConfirmedChange, name: str) -> str:
         raise RepairRefused(f"the removal could lose data: {first_few(risks, 3)}. Scale back first")
     steps = (RecordStreams(state), RemovePeer(state), CompleteReplicas(state))
     runner = Runner(session, Checklist(session.dialogue, is_shown=False), state.record)
+    # write the steps to the journal, so that `remove-node` can continue them after a failure
     state.record.plan(steps)
     try:
         await runner.run(change, steps)
@@ -165,7 +168,8 @@ class RecordStreams(_RemovalStep):
         removal = await state.replan()
         if removal.is_up and not was_up:
             raise RepairRefused(f"{removal.node} has started since the plan")
-        # an earlier call's proof that the others have all data is void if the node runs again
+        # ``is_emptied``: an earlier call has stopped the node after it verified that the others have all data. If the
+        # node runs again, that no longer holds
         is_emptied = state.facts.is_emptied and not removal.is_up
         state.note("begun", addresses=removal.addresses, is_emptied=is_emptied)
         state.stream_records = state.load_stream_records()
@@ -179,6 +183,7 @@ class RecordStreams(_RemovalStep):
                 f"These consumers have no durable name, so the removal can delete them: {first_few(at_risk, 3)}.\n"
                 f"Upgrade to nats-server 2.15 first, or accept the loss with {confirmation(self.where)}"
             )
+        # keep the records of an earlier call: later comparisons need the state from before the removal began
         if not state.stream_records:
             state.store_stream_records(present_records)
 
@@ -215,6 +220,7 @@ class StopLeavingNode(_RemovalStep):
         name = state.removal.node
         super().__init__(state, f"Stop {name}")
         self._accepted_risks = accepted_risks
+        # ``is_pod_wanted``: the StatefulSet is not scaled down yet, so it would create the pod again
         if (stateful_set := state.stateful_set) and state.is_pod_wanted:
             self.title = f"Scale StatefulSet {stateful_set.name} down to {stateful_set.replicas - 1}"
             self.details = (
@@ -249,6 +255,8 @@ class StopLeavingNode(_RemovalStep):
             """Verify and record that the other nodes have all data, at the last moment before the stop."""
             if state.removal.is_peer:
                 _require_no_loss(change.session.cluster, name)
+            # ``is_emptied`` tells a later call that no data exists only on this node. The node is still a peer, so if
+            # the removal fails from here on, the error must ask for its start
             state.note(f"stop {name}", is_emptied=True)
             state.is_start_needed = True
 
@@ -317,6 +325,7 @@ class RemovePeer(_RemovalStep):
         if state.is_pod_wanted:
             raise RepairRefused(f"The StatefulSet was scaled up since the plan, so {name} starts again")
         if state.has_unaccepted_loss:
+            # withdraw the journal's note that the other nodes have all data, and make the error ask for a start
             state.note(f"{name} must start again", is_emptied=False)
             state.is_start_needed = True
             lost_data = first_few([copy.words for copy in removal.lost], 3) or "some data"
@@ -328,10 +337,13 @@ class RemovePeer(_RemovalStep):
         # from here on, a failure must not start the node again: it would delete its streams
         self.is_final = True
         state.is_start_needed = False
+        # disable its service
         await self._retire(change)
         await self._remove_peers(change, removal)
         state.is_peer_removed = True
+        # tell the operator how to restore the streams that were lost with the node
         state.advice += restore_advice(removal, str(change.session.request.backups or "DIR"))
+        # later diagnoses must not read the removed node; then wait until the meta group no longer lists its peer
         removed_directories = {node.directory} if node is not None else set()
         await state.exclude_directories(removed_directories)
         await state.replan(until=lambda plan: not plan.is_peer)
@@ -362,6 +374,7 @@ class RemovePeer(_RemovalStep):
             notify(str(error))
         if outcome:
             notify(f"{name}: {outcome}")
+        # nothing was disabled, and the step's title must not claim that. A pod needs no advice: it is scaled away
         elif state.stateful_set is None:
             self.title = f"Remove {name} from the meta group"
             state.advice.insert(0, f"Make sure that nothing starts {name} again: it would delete its streams.")
@@ -436,6 +449,7 @@ class RemoveRoutes(_RemovalStep):
             except FAILURES as error:
                 manual_steps.append(f"On {name}, remove {address} from cluster.routes in nats.config by hand: {error}")
         state.manual_steps += manual_steps
+        # the later steps must see which files still have the route
         await state.replan()
         return self.result(StepVerdict.LEFT_OUT, "some files are left to you") if manual_steps else None
 
@@ -491,6 +505,7 @@ class DropRoute(RestartNode):
         instruction = f"Restart {name} after the route is out of its nats.config, while the other nodes are healthy."
         if name not in change.session.shells:
             return f"{instruction} The doctor does this with {node_options('--ssh')}, or on that host."
+        # ``unread`` are the nodes whose nats.config was not read, and ``routes`` the routes that are still in a file
         may_have_route = name in removal.unread or any(node == name for node, _ in removal.routes)
         return instruction if may_have_route else ""
 

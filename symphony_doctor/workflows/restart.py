@@ -164,11 +164,13 @@ class RollingRestart:
         _, cluster = await session.diagnose()
         shells = session.shells
         needing_ssh = [name for name in options.names if name not in shells and cluster.node(name)]
+        # the user has named nodes that only SSH reaches, so offer the same command with that option
         if needing_ssh and ssh_option(session):
             raise UsageError(f"{listing(needing_ssh)} cannot be restarted from here.\n{self._next_step(options.names)}")
         names = choose_nodes(cluster, shells, options.names, options.command)
         schedule = self._make_schedule(cluster, shells, names)
         self._list_nodes(cluster, shells, schedule)
+        # an interrupted repair of an earlier release has left a node with an empty store, and that node must not start
         if warning := unmarked_copy_warning(cluster, session.journal.directory):
             return self._result(FAILED, f"{warning}.\nNothing was changed.")
 
@@ -186,6 +188,7 @@ class RollingRestart:
 
         try:
             async with session.change() as change:
+                # the plan was made without the lock, so check that the journal has no newer restarts
                 record_under_lock = self._open_record(cluster, names)
                 if record_under_lock.last != schedule.record.last:
                     raise UsageError("another symphony-doctor has restarted nodes since the plan. Nothing was changed")
@@ -249,6 +252,7 @@ class RollingRestart:
                 accepted_risks,
                 command=options.command,
                 within=options.within,
+                # positions count from 1, so these are the nodes after this one
                 later_nodes=names[position:],
             )
             for position, name in enumerate(names, 1)
@@ -265,6 +269,7 @@ class RollingRestart:
         given = self._options.accepted_risks
         gate = Gate(cluster, is_preview=True)
         running = [node for node in cluster.nodes if node.name in names and node.is_up]
+        # the running nodes that other nodes may rely on; one that is cut off, or a single server, is not among them
         relied_on = [node.name for node in running if gate.serves((node.name,))]
 
         missing = []
@@ -276,6 +281,7 @@ class RollingRestart:
 
         # the cluster works without a node that is cut off, and such a node may be unable to spread a new key
         if all(is_cut_off(cluster, node) and not lacking_files(cluster, node) for node in running):
+            # if a signing key for the system account is planned already, unseen streams count as accepted
             if self._key_plan is None:
                 missing.append("--allow-unknown")
         elif self._can_add_system_key() and not self._session.options.system_key:
@@ -321,9 +327,11 @@ class RollingRestart:
         """
         session = self._session
         cluster = session.cluster
+        # the option that reaches the other nodes through SSH; empty if there is none to offer
         ssh = ssh_option(session)
         reachable = [name for name in in_order(cluster, names) if ssh or name in session.shells]
         missing = self._missing_options(reachable)
+        # a node cannot be controlled from here, or lacks the directory of a stream that it may lead
         needs_ssh = any(
             name not in session.shells or lacking_files(cluster, node_of(cluster, name)) for name in reachable
         )
@@ -331,6 +339,7 @@ class RollingRestart:
 
         if options and self._would_pass_gate(reachable, missing):
             costs = []
+            # nobody will be asked to confirm a plan, so state here what each option costs
             if not session.dialogue.can_ask:
                 costs = [_OPTION_COSTS[option] for option in options if option in _OPTION_COSTS]
             return "\n".join((*costs, offer(session, options)))
@@ -344,6 +353,7 @@ class RollingRestart:
     def _would_pass_gate(self, names: Sequence[str], added_options: Sequence[str]) -> bool:
         """Tell whether these restarts would count as safe with more options, if pauses and losses were accepted."""
         cluster = self._session.cluster
+        # --allow-unknown accepts the risk of unseen streams, and --system-key makes those streams visible
         adds_access_option = "--allow-unknown" in added_options or "--system-key" in added_options
         covers_unseen_streams = self._accepted_risks.unknown or self._session.options.system_key or adds_access_option
         accepted_risks = replace(
@@ -375,7 +385,8 @@ class RollingRestart:
             if has_begun and node.is_up:
                 by_node[name] = ()
             elif are_earlier_nodes_healthy:
-                # this call only waits for elections and replicas; the next one lists accepted risks too
+                # Wait until elections have ended and replicas have caught up. The result is dropped, because the plan
+                # must list all refusals, including those that the operator has accepted
                 await session.gate_refusals((name,), operation, self._risks_for_plan(self._accepted_risks))
                 by_node[name] = Gate(session.cluster).gate_refusals((name,), operation)
             else:
@@ -500,6 +511,7 @@ class RollingRestart:
             # all else follows from a lost quorum
             blocking = quorum_refusals
         suggests_allow_unknown = not missing_options and not self._session.options.system_key
+        # a refusal that remains even if pauses are accepted is one that --allow-pause does not remove
         with_pauses = replace(accepted_risks, pauses=True)
         for refusal in blocking:
             if refusal.ground is RefusalKind.UNKNOWN and suggests_allow_unknown:
@@ -529,7 +541,9 @@ class RollingRestart:
         session = self._session
         record = schedule.record
         restarts = self._restarts(schedule.pending, record, accepted_risks)
+        # the steps that add a signing key to the system account; none unless such a key is planned
         first_steps, last_steps = key_steps(self._key_plan, session)
+        # the record from which a later diagnosis reports this restart if it is interrupted
         work = restart_work(session, record.job.digest, schedule.pending, schedule.begun, self._options.command)
         missing_before = missing_accounts(session.report)
         runner = Runner(session, self._checklist, record)
@@ -537,6 +551,7 @@ class RollingRestart:
         try:
             await runner.run_plan(change, [*first_steps, *restarts, *last_steps], work)
         except PlanFailed as error:
+            # a cause with its own exit status, such as a journal that cannot be written, is raised and not reported
             error.raise_if_input_is_wrong(session.dialogue.notify)
             failure = error
         for restart in restarts:
@@ -546,6 +561,7 @@ class RollingRestart:
                 self._nodes[restart.where].state = NodeRestartState.RESTARTED
         if failure is not None:
             return self._result(FAILED, self._failure_message(failure))
+        # an account that was created while a node was down reaches that node only at its resolver's next sync
         await await_new_accounts(session, missing_before, self._options.within)
         return self._summary()
 
@@ -554,6 +570,8 @@ class RollingRestart:
         waiting = self._in_state(NodeRestartState.PLANNED)
         not_restarted = f"Not restarted: {listing(waiting)}. " if waiting else ""
         remaining = [*self._in_state(NodeRestartState.FAILED), *waiting]
+        # Do not advise to run the command again if a node has deleted data or the rollback (``way_back``) has failed,
+        # because a repair must come first. Nor if no node is left to restart
         if isinstance(failure.cause, DataDeleted) or failure.way_back.problems or not remaining:
             # a repair comes before any further restart
             return f"{not_restarted}{failure}"

@@ -136,6 +136,7 @@ def _connect_options(
     if endpoint.tls is not None:
         options["tls"] = endpoint.tls
         options["tls_handshake_first"] = endpoint.tls_first
+    # ``own_user`` has the user and password for a server that the doctor has started itself; otherwise it is empty
     return options | sign_in(login) | own_user
 
 

@@ -95,6 +95,8 @@ class JoinPlan(Struct, frozen=True):
         That is the primary's quorum, a node's configuration or membership, or a new loss. Return an empty string if the
         confirmation still holds.
         """
+        # The kind of join must stay. ``grows``: the primary's cluster has a quorum, and gets more nodes. ``inherits``:
+        # it has none, and the new nodes get the names of lost ones and a copy of the primary's store
         if (self.grows, self.inherits) != (now.grows, now.inherits):
             article = "a" if now.grows else "no"
             return f"{self.nodes[0].name} has {article} quorum now"
@@ -131,8 +133,10 @@ async def plan_join(
     Afterwards the session has the state of the primary's cluster.
     """
     files = await read_nodes(shells, addresses)
+    # the replaced servers that are among the new nodes, and have streams but no Raft state
     torn = await torn_among(files[1:], replaced)
     access = session.request
+    # no credentials of the system account were given
     needs_key = access.credentials is None
     if access.credentials is not None:
         state, leader, streams = await _query_primary(files[0], access, access.credentials, replaced, torn)
@@ -146,16 +150,19 @@ async def plan_join(
     members = frozenset((leader.name, *leader.peers)) if leader is not None else frozenset[str]()
     nodes = plan_nodes(files, members=members, former=frozenset(replaced))
     cluster = await _observe_members(session, nodes, access, reads_meta_log=bool(replaced))
+    # flag the mirrors in memory that their origins fill again, so that they do not count as data to keep
     streams = with_refills(streams, refillable_mirrors(cluster))
 
     store_bytes = 0
     new_nodes_get_store = False
     if leader is not None:
-        # a cluster with a quorum gets more nodes
+        # A cluster with a quorum gets more nodes. The replaced peers must be down, all other peers must be listed and
+        # up, and no node may have a stream that the meta group does not know
         require_lost(cluster, files, members, replaced)
         _require_all_members(files, leader, replaced)
         _require_all_assigned(cluster)
     else:
+        # there is no meta leader; refuse a NATS version with which the doctor was not tested
         await require_tested(nodes, access, state.version)
         # the last node of a cluster has the assignments of the meta group, which the new nodes need too
         new_nodes_get_store = state.is_clustered and (needs_key or bool(Prediction(cluster).assignments))
@@ -171,6 +178,7 @@ async def plan_join(
         nodes_with_copy = nodes if new_nodes_get_store else nodes[:1]
         store_bytes = await require_room(nodes_with_copy, streams, state.version)
 
+    # the certificate files that each node must get from the members
     tls_files = {node.name: await certificate_copies(node, nodes) for node in nodes}
     await require_usable_directories(nodes)
     # the files of the running nodes also show the streams that only replaced nodes had
@@ -186,10 +194,12 @@ async def plan_join(
             cluster, nodes, replaced, inherits=new_nodes_get_store, needs_key=needs_key
         )
     if needs_key:
+        # the join must read and compare all streams, which without credentials needs the operator's seed
         _require_operator_seed(session)
     if not state.leader:
         # only a cluster with a quorum keeps serving; any other primary restarts
         losses += restart_losses(streams, state, nodes[0].network.cluster_name)
+    # find the streams for whose additional replicas the joined cluster will lack storage
     room = await _future_room(cluster, nodes, streams, state, store_bytes)
     streams_without_room = without_room(room, with_own_data(streams), replicas_wanted(len(nodes)))
 

@@ -294,8 +294,7 @@ class StepIO(ActionRequests):
         """Replace a local or remote file that still has the ``expected`` content. ``None`` stands for no file.
 
         With ``keep``, the old file stays next to it. Raises ``RepairRefused`` if the file has another content,
-        ``RepairFailed``
-        if it surely is unchanged after a failure, and ``RepairUncertain`` otherwise.
+        ``RepairFailed`` if it surely is unchanged after a failure, and ``RepairUncertain`` otherwise.
         """
         self._require_begun()
         shell, file = self._shell_and_path(path)

@@ -69,8 +69,10 @@ class InterestProtection(Struct, frozen=True):
     async def around(self) -> AsyncIterator[None]:
         """Give the interest streams at risk limits retention during a block that starts or replaces the servers.
 
-        Afterwards, wait until the new replicas have the consumers, and restore interest retention. After a failure of
-        the block, do not wait. After an interrupt, the streams keep limits retention.
+        An empty server learns of a stream before its consumers, and with interest retention it would drop the
+        messages that it copies in between. After the block, wait until the new replicas have the consumers, and
+        restore interest retention. After a failure of the block, do not wait. After an interrupt, the streams keep
+        limits retention.
         """
         streams = [stream for stream in self.cluster.streams if self._is_at_risk(stream)]
         is_any_up = any(node.is_up for node in self.cluster.nodes)
@@ -156,7 +158,7 @@ class InterestProtection(Struct, frozen=True):
         had the consumers in the last sample.
         """
         running_nodes = [node for node in self.cluster.nodes if node.is_up]
-        # the peers that run now, and those that are starting
+        # the peers that run now, and ``self.servers``, which are starting with empty replicas
         expected_peers = {peer_id(node.peer_name) for node in running_nodes}
         expected_peers.update(map(peer_id, self.servers))
         with_consumers: list[Stream] = []

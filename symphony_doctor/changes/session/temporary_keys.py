@@ -192,8 +192,7 @@ class AccountClients(AsyncExitStack):
         """Return a user with the permissions of ``access``. Raises ``RepairRefused``.
 
         Use supplied credentials or a seed from symphony.config. Without either, first add a signing key to the
-        account's
-        JWT, if that is allowed.
+        account's JWT, if that is allowed.
         """
         account = access.account
         cluster = self.cluster

@@ -27,7 +27,9 @@ def build_cluster(nodes: Iterable[Node], observed_at: float) -> Cluster:
     all_nodes = tuple(nodes)
     accounts = _accounts(all_nodes)
     account_names = {account.key: account.name for account in accounts}
+    # add the streams that are assigned and on a disk, but that no server has loaded
     streams = _with_unloaded(_streams(all_nodes, account_names), all_nodes, account_names)
+    # a server counts only the consumers that have a replica on it, so count those of all servers
     streams = _with_all_consumers(streams, all_nodes)
     return Cluster(
         observed_at=observed_at,

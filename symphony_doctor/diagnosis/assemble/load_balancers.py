@@ -62,12 +62,12 @@ def _with_matched_pools(
 def _service_of_pool(
     pool: Pool, index: _EndpointIndex, certain_services: set[Service], services_with_pool: set[Service]
 ) -> Evidence[Service]:
-    """Return the service of the cluster that a pool leads to, or why that is unknown, or that it leads to none.
+    """Return the service of the cluster (a kind of port, such as WebSocket) that a load balancer's pool leads to.
 
-    A pool is a group of servers behind a load balancer. If its hosts are nodes, the service is certain. If only its
-    ports fit a service, it counts unless that service is among ``certain_services``, which have a pool that is matched
-    by host. If not even the ports decide, the pool is unknown only if it could be for a service that is not among
-    ``services_with_pool``. In all other cases it belongs to another application (``_UNRELATED``).
+    A pool is a group of servers. If its hosts are nodes, its service is certain. If only its ports fit a service,
+    that service is assumed, unless it is in ``certain_services``: another pool has matched it by host. If the ports
+    do not decide either, the reason is returned, but only if the pool could be for a service that has no pool yet
+    (not in ``services_with_pool``). In all other cases the pool belongs to another application (``_UNRELATED``).
     """
     by_host = index.service_by_host(pool)
     if by_host is not None:
@@ -182,8 +182,8 @@ class _EndpointIndex:
         """Return the servers of a load balancer's pool for ``service``, each with the nodes that it may be.
 
         If the host of a server is known, the server is a node on that host with the right port. If its host is
-        unknown, it
-        may be any node with the right port, except the nodes that other servers of the pool are known to be.
+        unknown, it may be any node with the right port, except the nodes that other servers of the pool are known to
+        be.
         """
         nodes_by_known_address: dict[str, tuple[str, ...]] = {}
         for server in pool.servers:

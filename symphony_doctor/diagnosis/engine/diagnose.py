@@ -100,6 +100,7 @@ def report_of(
         results=results,
         findings=_findings_with_safe_remedies(outcomes, cluster, later),
         problems=tuple(problems),
+        # if a server has refused the given credentials, show that even if no selected check needed them
         unseen=(*cluster.unseen, *_unreported_refusal(cluster, results)),
         timeouts=timeouts_of(cluster, results),
         overview=overview_of(cluster),
@@ -120,6 +121,7 @@ def report_of(
     report = with_waits(report)
     # findings that need the same restart share it
     report = share_restart(report)
+    # warn in each remedy whose restart would also load an unrelated edit of the node's files
     report = replace(report, findings=with_pending_edits(report.findings, cluster))
     return _with_rendered_remedies(report, RemedyRenderer(cluster, surroundings))
 

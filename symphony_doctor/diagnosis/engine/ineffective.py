@@ -54,6 +54,7 @@ def _circumstances(node: Node) -> Iterator[object]:
     if isinstance(node.nats_config, Seen):
         yield node.nats_config.value.digest  # it covers included files
     for entry in items_of(node.certificates):
+        # only certificate files count, not the certificates that a running server presents
         if not entry.live and isinstance(entry.certificate, Seen):
             yield entry.certificate.value.digest
     if start := unit_start(node):

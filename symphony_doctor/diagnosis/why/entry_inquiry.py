@@ -257,6 +257,7 @@ async def _read_replicas(reader: StreamReader, entry: BucketEntry, subject: str,
     if not info.config.allow_direct:
         entry.direct_reads = Missing.of(Reason.NOT_READ, "followers", "cannot be asked without allow_direct")
         return
+    # the user may not ask the leader, so there is no revision to compare the replicas with
     if not entry.is_from_leader:
         entry.direct_reads = Missing.of(Reason.NOT_ALLOWED, f"$JS.API.STREAM.MSG.GET.{reader.stream}")
         return

@@ -57,6 +57,7 @@ def gaps_in_streams(context: RequestContext) -> list[Note]:
         if listing is not None and isinstance(listing.streams, Missing):
             return [unseen_note(listing.streams)]
         return node_gaps
+    # all nodes have reported, but one may have JetStream disabled, or the meta group may have further peers
     return _gaps_despite_reports(nodes)
 
 

@@ -55,7 +55,9 @@ def import_link(context: RequestContext) -> Iterator[Note]:
     hops = context.live.hops
     if complaint.stream and not complaint.subject:
         return  # a request to a stream of the own account needs no import
+    # unless a server shows the account's imports in effect, repeat the broken imports that the diagnosis has found
     yield from _stored_import_findings(context)
+    # a hop is a subject in one account that the request reaches; the first one is the subject after any mapping
     if hops and hops[0].subject != complaint.subject:
         yield Note(f"the account maps {complaint.subject} to {hops[0].subject}")
     for account, subject in _accounts_on_path(context):
@@ -192,6 +194,7 @@ def _judge_receivers(context: RequestContext) -> Iterator[Note]:
     if listed_receivers and not subscription_gaps and not is_single_hop:
         # one destination of a mapping or an import can lack a subscriber although another has one
         yield from _unserved_hops(context)
+    # if no receiver is listed, ``_no_receiver`` below decides whether the gaps in the lists matter
     yield from _incomplete_evidence(context.live, traces, subscription_gaps if listed_receivers else ())
     for node in sorted(conclusive_nodes):
         yield Note("a traced message reaches a receiver", node)
@@ -507,6 +510,7 @@ def _nearest_settings(context: RequestContext, subject: str) -> Iterator[str]:
     """Yield sentences on the account's import, mapping and stream that come closest to a subject without a receiver."""
     account = context.complaint.account
     declared = context.live.declared(account) or AccountState()
+    # imports of APIs such as $JS are not offered as the nearest match
     imports_only_apis = declared.imports and all(share.subject.startswith("$") for share in declared.imports)
     if not imports_only_apis:
         yield nearest_import(context, account, subject, "service")

@@ -294,6 +294,7 @@ def _assigned_values(
         context = text[max(0, name_start - _MAX_CONTEXT_CHARACTERS) : name_start]
         if _is_prose(text, place, separator["sign"], name, kind) or _is_explained_by(context, name, separator, kind):
             return
+    # in `token=Bearer abc`, only `abc` is the secret
     yield from _without_scheme(text, place, kind)
 
 

@@ -45,6 +45,7 @@ async def reloaded(lab: LabServers, name: str) -> MadeFault:
     async def complaint() -> str | None:
         answers = await control.ping(system, "VARZ", {"server_name": name, "exact_match": True}, expect=1)
         varz = answers.get(name, {})
+        # the time of loading equals that of the start until the first reload
         return None if varz.get("start") != varz.get("config_load_time") else f"{name} is not reloaded"
 
     if process is None or not process.send(signal.SIGHUP):

@@ -37,7 +37,9 @@ class NextStep(Struct, frozen=True):
 def next_steps(report: Report, *, is_healthy: bool) -> Iterator[NextStep]:
     """Yield the steps that a report recommends after its verdict, the most useful first.
 
-    A report on bundles only says where its commands belong. Unfinished work comes before any new offer.
+    A report on bundles only names the machine on which its commands must run. If a repair still needs a restart,
+    that is the only step. Otherwise interrupted commands come first, and new steps follow only if none of those can
+    be continued now: an interrupted restart must wait until the problems are repaired.
     """
     # `origin` is set only for bundles: it is the machine that the commands are for
     if report.origin is not None:

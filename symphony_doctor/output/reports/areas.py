@@ -258,9 +258,12 @@ def _area_without_findings(name: str, results: list[CheckResult], report: Report
         return Area(
             name, AreaState.SKIPPED, f"not checked: {main_reason(skipped)}", is_optional=not _without_optional(skipped)
         )
+    # a skipped optional check, such as one that needs a load balancer's file, does not keep the area from passing
     if needed := _without_optional(skipped):
+        # prefer a reason other than the nodes that are down
         reason = main_reason(_unexplained_skips(skipped, down) or needed)
         return Area(name, AreaState.SKIPPED, f"partly checked: {reason}")
+    # ``since`` is set if the report is compared with an earlier one
     return Area(name, AreaState.PASSED, "no new problem" if report.since else "no problem found")
 
 

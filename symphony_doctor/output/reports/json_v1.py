@@ -75,10 +75,12 @@ def mute_v1(mute_result: MuteResult) -> MuteV1:
         account=writable_or_none(mute.account),
         reason=writable(mute.reason),
         until=mute.until.isoformat(),
+        # the highest severity that it mutes
         severity=SEVERITIES[mute_result.limit],
         where=writable(mute.where),
         state=mute_result.state.value,
         findings=writable_all(mute_result.findings),
+        # the IDs of matching findings that are not muted, because the mute has expired or they are more severe
         over=writable_all(mute_result.over),
     )
 

@@ -93,6 +93,7 @@ def remote_pressure(report: Evidence[bytes], node: NodeDirectory, known: Collect
     if isinstance(report, Missing):
         return unknown_pressure(report)
     reported = script.server_processes(report.value)
+    # prefer the known PIDs; if none of them runs, match the processes to the node's directory
     servers = [process for process in reported if process.number in known] or processes_of(node, reported)
     if not servers:
         return unknown_pressure(NO_PROCESS)

@@ -350,6 +350,7 @@ def _search_container(
     if isinstance(output, Missing):
         search.note(f"pod {name}: {output.why}")
         return None
+    # the script prints the directory of nats.config, then that of symphony.config; a missing line counts as empty
     nats, symphony, *_ = (*output.decode("utf-8", "replace").split("\n"), "", "")
     directories = _complete_directories(nats, symphony)
     if directories is None:

@@ -68,10 +68,12 @@ async def query_pods(
         )
         forwards = _combine_forwards(zip(pod_nodes, results, strict=True), configured_ports, stack)
 
+        # query as usual, but with each pod's ports mapped to their forwarded ports on loopback
         containers = {node.place: node.container for node in nodes} | forwards.containers
         forwarded_request = replace(request, tls=replace(request.tls, forwarded=frozenset(forwards.cluster_addresses)))
         address_map = address_map_of(containers.items(), hosts.addresses)
         observations = await query_network(forwarded_request, files, address_map, reading, signers)
+    # a pod whose forwarding has failed is reported as an unreachable server
     return [*_with_addresses_replaced(observations, forwards.cluster_addresses), *forwards.unreachable]
 
 
@@ -185,8 +187,10 @@ async def _forward_pod(
         if pod is not None and pod.waiting:
             # nothing listens in a container that does not run
             return () if configured_ports else Missing.of(Reason.NO_CONNECTION, f"pod {pod.name}", pod.waiting)
+        # the shell has failed, and there are no ports to try instead
         if pod is None or not configured_ports:
             return error.missing
+        # some of these ports may be closed, and a connection to a closed port ends kubectl with all its ports
         return await _forward_separately(host, sorted(configured_ports), environment, deadline, stack)
     except TimeoutError:
         return Missing.of(Reason.TIMED_OUT, node.place, "while reading the open ports")

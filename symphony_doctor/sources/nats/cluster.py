@@ -598,8 +598,8 @@ def _reported_accounts(all_answers: Iterable[ServerAnswers]) -> set[str]:
 def _accounts_missing_their_streams(answers_by_id: dict[str, ServerAnswers]) -> dict[str, set[str]]:
     """Return, by server id, the accounts of which the server reports no stream, although it should have a replica.
 
-    Only the servers with a complete report of their streams count. If there are three of those, each should have a
-    replica of every stream with three or more replicas.
+    The server may have deleted such an account. Only the servers with a complete report of their streams count. A
+    stream with at least as many replicas as there are such servers should be on each of them.
     """
     streams_by_server = {
         server_id: answers.jetstream.value.streams

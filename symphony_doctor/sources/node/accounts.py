@@ -54,6 +54,7 @@ class ResolverDirectory(PartialRead):
         if isinstance(names, Missing):
             return names
 
+        # this omits the broken files that still await their second read, because a server may have been writing them
         files_by_name = self._settled_files()
         unread_count = sum(_is_pending(name, files_by_name) for name in names.value)
         if not unread_count:
@@ -88,7 +89,11 @@ class ResolverDirectory(PartialRead):
         return disk is not None and disk.mount == str(real_path)
 
     def _read(self, mine: CurrentRead) -> None:
-        """List the directory unless that is done, and read the JWTs that are still unread."""
+        """List the directory unless that is done, and read the JWTs that are still unread and have not blocked a read.
+
+        Then read the broken files a second time, because a server may have been writing them. ``mine`` records which
+        files this thread is reading and since when, so that a read that hangs can be detected.
+        """
         if not isinstance(self._names, Seen):
             # the listing is never skipped as hung, because nothing can be read without it
             listing = self.files.list_directory(self.directory, MAX_ENTRIES)
@@ -97,6 +102,7 @@ class ResolverDirectory(PartialRead):
                 return
             jwt_names = tuple(name for name in listing.value if name.endswith(".jwt"))
             self._names = replace(listing, value=jwt_names)
+            # the resolver keeps the JWTs of deleted accounts in the same directory
             self.deleted = self._read_deleted(listing.value, frozenset(jwt_names))
         pending_names = [
             name

@@ -241,6 +241,7 @@ class RemoteFiles(FileSystem):
         # a log that has a size and no content was too large to fetch
         if log.size and not log.content:
             raise OSError(errno.EFBIG, "too large", str(path))
+        # the host reports the kind "f" for a regular file
         is_regular = log.status.kind == "f"
         return log_in_memory(log.content, log.size, log.inode, log.written_at, is_regular=is_regular)
 

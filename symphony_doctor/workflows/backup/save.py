@@ -129,10 +129,12 @@ async def save(request: SaveRequest, session: ChangeSession) -> dict[str, Any]:
                 # withdraw the proposal of temporary keys, because the user will not confirm any
                 session.allow_temporary_keys(are_allowed=original_options.temporary_keys)
             async with _confirmed_change(request, prepared, session):
+                # these signing keys stay after the backup, so record a journal step whose undo removes them
                 if original_options.lasting_keys:
                     undo_command = doctor_line("fix undo", lasting_keys.record(session))
                     session.dialogue.notify(f"To remove the keys: {undo_command}")
                 backup = await _write_and_journal(request, prepared, session, started_at)
+            # the planned removal was an estimate: keep any backup whose removal would lose more than the plan showed
             removal = settle_removal(prepared.removal, request.keep, backup) if request.keep else BackupRemoval()
             remove_backups(directory, removal.folders)
     except Declined:
@@ -141,6 +143,7 @@ async def save(request: SaveRequest, session: ChangeSession) -> dict[str, Any]:
         raise NotDoneError(f"cannot write the backup to {directory}: {reason_of(error)}") from None
     except RepairRefused as error:
         raise NoEvidenceError(f"cannot back up the cluster: {error}") from None
+    # if accounts were left out only for lack of a signing key, offer the option that includes them
     missing_accounts = [omission.account for omission in prepared.plan.missing]
     if not session.options.temporary_keys and accounts_needing_keys(session, missing_accounts):
         session.dialogue.notify(offer(session, ["--temporary-keys"], purpose="include these accounts"))
@@ -176,6 +179,7 @@ async def _get_access(request: SaveRequest, session: ChangeSession) -> None:
 
     Raises ``RepairRefused`` if no node runs, and ``UsageError`` for a directory among a server's data.
     """
+    # turn on --temporary-keys if a person will confirm the plan
     propose_keys(session)
     cluster = await session.observe()
     access = session.access
@@ -183,6 +187,7 @@ async def _get_access(request: SaveRequest, session: ChangeSession) -> None:
         raise RepairRefused("no node is running. A backup needs a running cluster")
     _require_outside_server_data(request.directory, cluster, access)
     if lacks_system_account(cluster, access):
+        # this preliminary plan only shows which accounts allow no login
         plan = plan_save(cluster, access, earlier={}, exclude=request.exclude)
         inaccessible_accounts = [omission.account for omission in plan.missing]
         removal = f", and remove {request.keep}" if request.keep else ""

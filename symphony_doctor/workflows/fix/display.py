@@ -124,11 +124,14 @@ class PlanDisplay:
         render = None if includes_restarts else command_printer(session.cluster, session.request)
         ready_steps, waiting_steps = _split_by_system_account(whole_plan)
         restarts = whole_plan.restarts if includes_restarts else ()
+        # the steps that prepare the system account's signing key before the repairs, and spread it after the restarts
         first_key_steps, last_key_steps = key_steps(whole_plan.key, session)
+        # only the repairs of a later plan need the key, so the step that adds it is shown after the restarts
         if whole_plan.foresees_key:
             last_key_steps, _ = key_steps(FORESEEN_KEY, session)
 
         repaired_ids = whole_plan.repaired
+        # ``is_later``: only the diagnosis after the repairs shows whether the restart is needed
         later_restarts = [restart for restart in restarts if restart.is_later and waiting_steps]
         # after a restart just for the key, all repairs are planned again
         restarts_for_key = bool(whole_plan.key and whole_plan.key.is_extra)
@@ -139,6 +142,7 @@ class PlanDisplay:
             *(_key_item(step, repaired_ids) for step in last_key_steps),
             *_repair_items(waiting_steps, render, is_planned_again=True),
             *map(_restart_item, later_restarts),
+            # findings whose repair needs the new login (deferred), or becomes possible through this plan (foreseen)
             *map(_foreseen_item, (*whole_plan.deferred, *whole_plan.foreseen)),
         ]
 

@@ -122,7 +122,8 @@ async def _restore(stream: LostStream, join_session: ChangeSession, *, is_empty:
     """
     backup = read_backup(Path(stream.backup))
     selection = RestoreSelection((stream.account,), (stream.name,))
-    # the join's confirmation of the loss must not let the restore replace messages that are newer than the loss
+    # Ask no questions, and drop the losses that the operator has confirmed for the join. Otherwise the restore could
+    # replace messages that were written after the stream was lost
     options = replace(join_session.options, yes=True, confirmed=frozenset(), typed=_restore_arguments(stream))
     session = join_session.at(options=options, dialogue=replace(join_session.dialogue, yes=True))
     is_bucket = any(saved.key == stream.key and saved.is_bucket for saved in backup.manifest.streams)

@@ -53,16 +53,19 @@ def _removal_step(account: str, keys: Sequence[str], seed_file: str, cluster: Cl
 
 async def _apply(step: ActionStep, action_io: ActionIO) -> str:
     """Back up the newest JWT of an account, and push it again without the temporary signing keys of the step."""
+    # the changed JWT must be signed again, with an operator's seed from the symphony.config that "from" names
     symphony_config = await action_io.read(step["from"]) or b""
     seeds = seeds_in(symphony_config, nkey.NkeyKind.OPERATOR)
     async with editing(client_of(action_io), step["account"]) as edit:
         resolver_jwts = await edit.read()
         try:
+            # "servers" is the number of servers that must have responded
             jwt = resolver_jwts.newest(int(step["servers"]))
             operator = operator_seed(jwt, seeds, resolver_jwts.trusted)
         except JwtChangeError as error:
             raise RepairRefused(str(error)) from None
         without_keys = partial(without_temporary_keys, operator=operator, keys=step["keys"].split(","))
+        # save the old JWT, and write the path of that backup to the journal
         action_io.began({"kept": action_io.keep(jwt.text.encode())})
         try:
             # the function is passed too, to repeat the removal on a JWT that another program pushes meanwhile

@@ -66,12 +66,14 @@ def _plan_scaling(
     refusal = _refuse_scaling_now(stream, cluster, wanted)
     if refusal is not None:
         return refusal
+    # what clients notice while replicas are added, or a refusal if these server versions cannot add them safely
     effects = _scaling_effects(stream, cluster) if wanted > old_count else ()
     if isinstance(effects, Refusal):
         return effects
     step = stream_step(action, stream, cluster, title)
     step = replace(
         step,
+        # the action compares "had" with the stream, and refuses if the number has changed since the plan
         parameters=(*step.parameters, ("had", str(old_count)), ("replicas", str(wanted))),
         changes=(change, *effects),
         risk=Risk.SAFE if wanted >= old_count else Risk.DISRUPTIVE,
@@ -254,7 +256,8 @@ def _plan_refill(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Actio
     present_leader = "its leader"
     if stream.state:
         present_leader = stream.state.leader
-        # the replicas that are replaced need not be current, so only offline ones may prevent the scaling
+        # ``_plan_scaling`` refuses if a replica is offline or behind. A replica that is about to be replaced may be
+        # behind, so pass on only the offline ones
         offline = tuple(replica for replica in stream.state.replicas if replica.offline)
         stream = replace(stream, state=replace(stream.state, replicas=offline))
     leader = parameters.get("leader") or present_leader
@@ -263,6 +266,7 @@ def _plan_refill(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Actio
         "stream.refill",
         stream,
         cluster,
+        # the safety checks are for the second half: the scaling up from one replica
         old_count=1,
         wanted=wanted,
         title=f"Copy stream {stream.name} again from {leader}",

@@ -124,6 +124,7 @@ def _shortened_repair(
         short = _without_commands(repair, next_steps, omitted)
     else:
         is_replaced_by_fix = bool(repair.fix_commands) and OptionalPart.MANUAL_STEPS in omitted
+        # a manual procedure competes if it calls the doctor, while a `fix` for other problems should come first
         short = replace(repair, is_folded=is_replaced_by_fix or _competes(repair, next_steps))
     if repair.fix_commands and OptionalPart.STEP_COUNTS in omitted:
         # folded steps still leave a line with their number. Removing the steps saves that line too
@@ -164,11 +165,11 @@ def _competes(repair: MergedRemedy, next_steps: Sequence[NextStep]) -> bool:
 def _without_commands(
     repair: MergedRemedy, next_steps: Sequence[NextStep], omitted: Collection[OptionalPart]
 ) -> MergedRemedy:
-    """Remove from a repair the commands that the ``next_steps`` at the end of the report repeat or must precede.
+    """Shorten a repair that one of the ``next_steps``, the commands at the end of the report, applies or must precede.
 
-    Its manual steps are removed if the final command both reads all nodes and repairs. Otherwise they can be folded.
-
-    The next steps are the commands after the verdict. Folded manual steps are shown only with -v.
+    The reader should run that final command, so the `fix` commands of the repair that it replaces are removed. If
+    the final command both reads all nodes and repairs, the manual steps are removed too. Otherwise they may be
+    folded, which means that only -v shows them. ``omitted`` are the parts that the report leaves out to save space.
     """
     # its only step is another diagnosis, which the end of the report offers
     if repair.only_diagnoses:
