@@ -241,9 +241,9 @@ def check(
     ``symptom`` such as ``streams have no leader``, reports show three or more unexplained findings as one.
 
     `why` shows the findings at their ``link``: ``account``, ``stream``, ``mirror``, ``consumer``, ``client`` or
-    ``servers``. The default is ``servers``, except in the families AC, JS and CO. ``affects_requests`` sets their
-    weight there. With ``from_damaged_files``, a finding gets the repair of such files as a remedy, if its node has
-    that damage.
+    ``servers``. The default is ``servers``, except in the families AC, JS and CO. ``affects_requests`` says how such a
+    finding can affect the requests of clients. With ``from_damaged_files``, a finding gets the repair of such files as
+    a remedy, if its node has that damage.
 
     Raises ``ValueError`` for invalid metadata, which the doctor reports as a broken plugin.
     """

@@ -88,6 +88,7 @@ def _deviation_finding(
         return replace(finding, remedies=(replace(remedy, is_choice=True),))
 
     finding = _interval_finding(intervals, slow_nodes=(), deviating_nodes=deviating_nodes, max_seconds=max_seconds)
+    # if unread nats.config files could change the majority, the remedy is to read those first
     finding = _read_other_nodes_first(cluster, finding, deviating_nodes)
     # the interval may have been changed on purpose, so copying it to the other nodes is offered too
     return _with_choice_of_interval(cluster, finding, intervals)

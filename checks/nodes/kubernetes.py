@@ -229,6 +229,7 @@ def pod_volume_not_persistent(cluster: Cluster) -> Iterator[Finding | Gap]:
     # for the other containers, find the volume that contains the store
     pods = yield from require(cluster, lambda node: node.pod)
     stores, gaps = known(cluster, lambda node: node.store)
+    # a store that is unreadable because it is on no volume is this check's fault itself, and not a gap
     yield from (gap for gap in gaps if gap.missing.reason is not Reason.NOT_MOUNTED)
     for name, store in stores.items():
         if name not in pods:

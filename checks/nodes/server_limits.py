@@ -211,6 +211,7 @@ def disk_stalled(cluster: Cluster, *, least_percent: float = 30.0) -> Iterator[F
     """
     disk_waits = yield from require(cluster, lambda node: node.disk_waits)
     if not disk_waits:
+        # no server runs on a host that the doctor can read, so the check is skipped
         yield Gap(None, _NOT_HERE)
     for name, seen in sorted(disk_waits.items()):
         waits = seen.value
@@ -403,6 +404,7 @@ def memory_limit(cluster: Cluster, *, most_percent: float = 95.0) -> Iterator[Fi
     """
     uses = yield from require(cluster, lambda node: node.memory_use)
     if not uses:
+        # no server runs on a host that the doctor can read, so the check is skipped
         yield Gap(None, _NOT_HERE)
     for name, seen in sorted(uses.items()):
         node = cluster.node(name)

@@ -78,10 +78,13 @@ def _are_all_scaled_away(cluster: Cluster, nodes: list[Node]) -> bool:
 
 
 def _start_or_rebuild(cluster: Cluster, down: list[Node]) -> tuple[Remedy, ...]:
-    """Return one combined remedy that starts the nodes which can start, and waits for those that still load streams.
+    """Return the remedies that bring the nodes that are ``down`` back.
 
-    A node is torn if its store lacks files of some streams. While an intact node can start, the torn ones stay down.
-    If all are torn, rebuild one from its peers instead. Torn nodes are started only if none can be rebuilt.
+    Normally that is one combined remedy: start the nodes that can start, and wait for those that still load streams. If
+    it tries to resume hung servers, a second remedy offers their restart as the alternative.
+
+    A node is torn if its store lacks files of some streams. While an intact node can start, the torn ones stay down. If
+    all are torn, rebuild one from its peers instead. Torn nodes are started only if none can be rebuilt.
     """
     loading_names = [node.name for node in down if node.loading]
     startable = _startable_nodes(cluster, [node for node in down if node.name not in loading_names])
@@ -195,9 +198,9 @@ def _starts_and_restarts(cluster: Cluster, nodes: list[Node]) -> Iterator[Remedy
 def _revive(cluster: Cluster, hung: list[Node]) -> Remedy:
     """Return the first remedy to try for servers that hang.
 
-    They are restarted if the other nodes have a quorum and nothing in their memory would be lost. Otherwise the
-    remedy
-    tries to resume them, in case they are only suspended. For pods, it leaves that attempt to the operator.
+    They are restarted if the other nodes have a quorum and nothing in their memory would be lost. Otherwise the remedy
+    sends SIGCONT through systemd, in case they are only suspended. For pods, the remedy is a restart on the condition
+    that the operator has tried `kill -CONT` in vain.
     """
     names = [node.name for node in hung]
     has_quorum = sum(node.is_up for node in cluster.nodes) >= cluster.majority

@@ -101,9 +101,10 @@ def _search_then_restart(
 ) -> Iterator[Remedy]:
     """Yield the search for a vanished store, and then the restart that gives up on finding it.
 
-    The nodes restart with a copy of the intact store of ``source``, or empty if there is no source. ``lost_streams``
-    existed only in the vanished store, so they are backed up from the running server before the restart, if possible,
-    and restored after it. ``losses`` describe the data that the restart loses.
+    The nodes restart with a copy of the intact store of ``source``, or else empty. The empty restart is offered only if
+    the nodes cannot outvote any data, and is a last resort only if it loses something. ``lost_streams`` existed only in
+    the vanished store, so they are backed up from the running server before the restart, if possible, and restored
+    after it. ``losses`` describe the data that the restart loses.
     """
     yield _find_store(vanished)
     if lost_streams:

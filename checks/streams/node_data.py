@@ -186,7 +186,8 @@ def _is_left_to_js002(cluster: Cluster, node: Node, damage: StoreDamage) -> bool
     """Tell whether the damage of a store is better repaired stream by stream than by a rebuild of the whole node.
 
     Check JS002 reports each stream whose directory is missing on a node, and offers a remedy for that stream. It takes
-    over if the node cannot be rebuilt, or if only whole directories are missing and they need no rebuild.
+    over in two cases. Either the node cannot be rebuilt, and lacks at least one directory. Or only whole directories
+    are missing: that of a single stream, or those of streams that the server has never started.
     """
     candidates = (cluster.stream(torn.key.account, torn.key.name) for torn in damage.streams)
     streams = [stream for stream in candidates if stream]

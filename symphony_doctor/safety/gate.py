@@ -245,7 +245,9 @@ class Gate:
         if operation is Operation.STOP:
             # A stop keeps the pod, unlike a restart. So it does not matter whether the StatefulSet could recreate it.
             effects = replace(effects, awaited_pods=(), failing_template=())
+        # a node whose files were edited can lose one of its present settings at its next start
         edit_refusals = tuple(self._refusals_of_edits(nodes))
+        # false for a single server, and if all these nodes are out of service already
         if self.serves(nodes):
             return (*refusals_of_stop(effects), *edit_refusals)
         return (*self._refusals_of_persistent_harm(nodes, effects), *edit_refusals)
@@ -265,8 +267,10 @@ class Gate:
         }
         risks = Prediction(self.cluster).forecast(Operation.RESTART, nodes).risks
         persistent_harms = [refusal for refusal in refusals_of_stop(effects) if refusal.ground in persistent_grounds]
+        # a ``PredictedLoss`` is certain, and is among the harms already; the other risks cannot be ruled out
         possible_losses = [risk for risk in risks if not isinstance(risk, PredictedLoss)]
         doubts = [GateRefusal(RefusalKind.UNKNOWN, describe_risk(risk)) for risk in possible_losses]
+        # the last peer of a cluster would wait for a route after its start, and refuse writes
         return (*self._refusals_of_last_peer(nodes), *persistent_harms, *doubts)
 
     def _refusals_of_edits(self, nodes: tuple[str, ...]) -> Iterator[GateRefusal]:
@@ -325,10 +329,11 @@ class Gate:
 
         Any other step accepts all risks but four: a lost quorum, lost data in memory, an unusable configuration and
         damaged data. Each of the four is accepted too if this snapshot foresees it, so that only a new one blocks the
-        step. A lost quorum counts as foreseen only with ``is_gated``: the plan has judged its stops for the quorum.
+        step. A lost quorum counts as foreseen only with ``is_gated``, which means that the plan has checked the effect
+        of its stops on the quorum.
 
-        Changed settings are accepted, because a step can edit them before its stop. The volumes of a pod are left to
-        the plan, because they do not change while the pod runs.
+        Edited settings are among the accepted risks, because the step itself can edit them before its stop. So is a
+        volume that is not persistent: the plan has checked the volumes, and they cannot change while the pod runs.
         """
         if len(names) >= self.cluster.majority or not self.has_quorum:
             return OUTAGE
@@ -363,12 +368,12 @@ def _reports_no_route(node: Node) -> bool:
 
 def refusals_of_stop(effects: StopEffects) -> Iterator[GateRefusal]:
     """Yield all reasons not to stop nodes, the worst first."""
+    # ``lacks_stream_list`` means that the quorum would be lost only if the nodes whose state is unknown are down
     if not effects.keeps_quorum and not effects.lacks_stream_list:
         counts = f"{plural(effects.peers_left, 'node')} would remain up, {effects.peers_needed} are needed"
         advice = "Add a third node first" if effects.is_whole_pair else "Start the nodes that are down first"
         yield GateRefusal(RefusalKind.QUORUM, f"Quorum: {counts}, so all writes would stop", advice=advice)
     elif not effects.keeps_quorum:
-        # is_blind: the quorum depends on nodes whose state is unknown
         yield GateRefusal(RefusalKind.UNKNOWN, "Unknown: whether enough other nodes are up to keep the quorum")
     yield from _refusals_of_data_loss(effects)
     yield from _refusals_of_return(effects)
@@ -442,8 +447,8 @@ def _refusals_of_data_loss(effects: StopEffects) -> Iterator[GateRefusal]:
 def _refusals_of_outages(effects: StopEffects) -> Iterator[GateRefusal]:
     """Yield the refusals for streams and consumers that are unavailable while the nodes are down.
 
-    ``effects.stopped_consumers`` have too few replicas to lose one. ``effects.consumers`` lack a replica even before
-    the stop.
+    There are three groups. The ``unavailable`` streams and the ``stopped_consumers`` have no quorum without these
+    nodes. The other ``consumers`` lack a replica even before the stop, so losing a further one could stop them.
     """
     if effects.unavailable:
         is_replicated = any(stopped.stream.config.num_replicas > 1 for stopped in effects.unavailable)

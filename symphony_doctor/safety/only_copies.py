@@ -181,8 +181,9 @@ class DataPlacement:
     def _lost_with_memory(self, nodes: list[Node]) -> Iterator[OnlyCopy | PossibleLoss]:
         """Yield the streams and consumer positions in memory that are lost, or may be, if these nodes stop together.
 
-        A stream is lost if no replica that stays up is in sync, and a position if no replica stays up at all. A
-        possible loss of a stream is attributed to the first node.
+        A stream is lost if no replica that stays up is in sync, and a position if no replica stays up at all. Last come
+        the streams that no server reports, and a possible loss for each node whose data is not fully known. A possible
+        loss must name a node; that of a stream names the first of the ``nodes``.
         """
         stopping_peers = frozenset(peer_id(node.peer_name) for node in nodes)
         for stream, replica_peers in self._memory_streams:
@@ -230,9 +231,8 @@ class DataPlacement:
     def _memory_assignments(self) -> Iterator[Assignment]:
         """Yield the streams in memory with the peers that may have them.
 
-        They come from the meta log. For a stream that is not in the log and has too few running replicas, an
-        assignment
-        is made up from the running servers and all nodes that are down.
+        They come from the meta group's log. For a stream that is not in the log and has too few running replicas, an
+        assignment is made up from the running servers and all nodes that are down.
         """
         for assignment in self._logged_assignments.values():
             if assignment.storage != "file":

@@ -516,6 +516,7 @@ def _refusal_for_cluster_state(
         return Refusal("The cluster has gateways, so its servers could move streams to another cluster")
     if not peers:
         return Unready(f"The meta group has no leader. {repair_advice()}")
+    # a change would fail or reach only some nodes, as when their operators or system accounts differ
     if identity_mismatch := Prediction(cluster).refusal(needs_quorum=False):
         return Refusal(f"The {identity_mismatch}")
     return None
@@ -714,6 +715,7 @@ class _StreamPlanner:
             size=stream.state.stored_bytes if stream.state else 0,
             is_interest=setting(stream.config, "retention") == "interest" or was_interest,
             is_marked=scaling_note is not None,
+            # one of its two replicas is on the stopped node, so it has no leader until the peer is removed
             is_blocked=self._is_blocked(stream),
         )
 
@@ -846,6 +848,7 @@ class _StreamPlanner:
         if not plan.changes and not self._has_access(plan.account):
             return ()
         names = []
+        # ``plan.had`` is the stream's present replica count. A consumer with ``num_replicas`` 0 inherits it.
         for consumer in self._consumers.get((plan.account, plan.name), ()):
             if consumer.num_replicas:
                 replicas = consumer.num_replicas

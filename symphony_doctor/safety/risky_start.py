@@ -43,7 +43,11 @@ class LastRun(Struct, frozen=True):
 
     @classmethod
     def of(cls, node: Node) -> LastRun:
-        """Return the values of a node's server. If it is down, they are those of its log or its files."""
+        """Return the values of a node's server. If it is down, they are those of its log or its files.
+
+        If store_dir was changed under a running server, ``store`` is the path that it still uses, not the configured
+        one.
+        """
         pending_change = store_change(node) if node.is_up else None
         store_path = node.store.where
         if pending_change:
@@ -175,9 +179,8 @@ def _has_majority_on(stream: Stream, node_names: set[str]) -> bool:
 def has_begun_orphan_timer(cluster: Cluster, node: Node) -> bool:
     """Tell whether a started server has a meta leader. That starts the timer of its orphan cleanup.
 
-    The cleanup deletes the streams that have no assignment. If the server does not report its meta leader, the
-    quorum
-    and its disk decide.
+    The cleanup deletes the streams that have no assignment. If the server's view of the meta group is unknown, it is
+    taken to have a leader if the cluster has a quorum, unless its files show that it has never had one.
     """
     if not node.is_up:
         return False

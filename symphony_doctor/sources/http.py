@@ -61,7 +61,11 @@ async def ask(
 async def _query_endpoints(
     address: Address, fingerprint: Fingerprint, deadline: Deadline, known_greeting: KnownGreeting
 ) -> Ui:
-    """Request ping, health, ready and symphonyinfo of a UI port at once, then greet the advertised NATS addresses."""
+    """Request ping, health, ready and symphonyinfo of a UI port at once, then greet the advertised NATS addresses.
+
+    symphonyinfo has these addresses and the OIDC issuer. Its response is used only if the other three endpoints are
+    healthy.
+    """
     info_body = b""
     info_request = asyncio.ensure_future(_get(address, INFO, fingerprint, deadline))
     try:

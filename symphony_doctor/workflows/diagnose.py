@@ -128,13 +128,16 @@ def with_offered_commands(
 
     After a call of `fix`, ``given`` are its options and ``attempted`` the findings that it has tried to repair.
     ``obstacles`` are the known reasons why repairs cannot finish, by finding ID.
+
+    For a bundle, the commands are those to run where it was collected. Where the operator must choose which node's
+    value is right, a command for each choice is added last.
     """
     report = with_next_command(report, cluster, request)
     if request.bundles:
         from symphony_doctor.workflows.bundle_offers import with_commands_at_origin
 
         return with_commands_at_origin(report, cluster, _origins(request), request.judging)
-    # `fix` refuses if it cannot reach the ports
+    # no command is offered if `fix` would refuse because it cannot reach the ports, or if nothing has a remedy
     if is_cut_off() or not any(root.finding.remedies for root in report.roots):
         return report
     from symphony_doctor.workflows.fix.directions import with_direction_commands
@@ -230,7 +233,7 @@ class _Waiting:
 
         It cannot help if only an operator can remove the problems, and they have not changed for long enough.
         """
-        # None if the problems can pass by themselves
+        # how long the problems must stay the same before the wait is given up; None if they can pass by themselves
         max_unchanged_seconds = seconds_until_futile(report, cluster, self._checks)
         if self._previous is None or not is_unchanged(self._previous, report):
             self._unchanged_since = now()
@@ -238,7 +241,7 @@ class _Waiting:
             print_futile_wait(report)
             return True
         self._previous = report
-        # a wait that the next round will end needs no announcement
+        # with 0, an unchanged next report ends the wait at once, so the wait is not announced
         if max_unchanged_seconds != 0:
             print_waiting(self._last_printed, report, self._checks, seconds_left, self._secrets)
             self._last_printed = report
@@ -261,6 +264,7 @@ async def _diagnose_once(
     surroundings = surroundings_of(sampler.request, cluster) if has_findings else None
     with checking_notice(cluster):
         outcomes = without_repeated_waits(judged.outcomes, wait) if wait else judged.outcomes
+        # the remedies that, according to the journal, have not helped before
         earlier_attempts = _earlier_attempts(sampler.request) if has_findings else None
         report = report_of(
             outcomes,
@@ -436,6 +440,7 @@ def _render_for_stdout(report: Report, format_: str, *, color: bool, verbosity: 
     is_terminal = sys.stdout.isatty()
     is_text_on_terminal = is_terminal and format_ == "terminal"
     if is_text_on_terminal:
+        # at a terminal, `fix` can ask for its permissions, so the offered commands need no options for them
         report = for_this_reader(report)
     width = shutil.get_terminal_size().columns if is_terminal else 80
     document = FORMATS[format_](report, verbosity=verbosity, width=width, color=is_colored(color=color))

@@ -55,7 +55,11 @@ class StreamWork(Struct, frozen=True):
         return self.keys.clients(self.cluster, _USER_LIFETIME_SECONDS, self.removal.remaining)
 
     async def record(self) -> tuple[LedgerRecord, ...]:
-        """Record the state of streams for ``compare``, in the accounts that change or need no temporary key."""
+        """Record the state of streams before the removal, so that ``compare`` can show that nothing was lost.
+
+        An account is recorded if the plan changes one of its streams, or if the doctor can log in to it without adding
+        a temporary signing key. Return one record for each account.
+        """
         changed_accounts = {plan.account for plan in self.removal.streams if plan.changes}
         streams = [
             plan
@@ -64,6 +68,7 @@ class StreamWork(Struct, frozen=True):
         ]
 
         async def record_account(account_ledger: Ledger, plans: Sequence[StreamPlan]) -> LedgerRecord:
+            # these streams have no leader until the peer is removed, because it has one of their two replicas
             blocked = {plan.name for plan in plans if plan.is_blocked}
             return await account_ledger.record(plans[0].account, (plan.name for plan in plans), blocked)
 
@@ -175,6 +180,7 @@ class StreamWork(Struct, frozen=True):
 
             async def work_on_account(account: str) -> T:
                 async with semaphore, clients.client(Access(account, ledger.subjects("*"))) as client:
+                    # the removal deletes no stream, so one that has gone is attributed to a client
                     account_ledger = Ledger(client, servers, allows_deletion=True, notify=self.keys.notify)
                     return await work(account_ledger, plans_by_account[account])
 

@@ -73,6 +73,7 @@ def _describe_fix(work: PlannedWork, report: Report, cluster: Cluster, journal: 
     In order of urgency: nodes that are still down, findings that remain, nodes that still need their restart, and
     findings whose check was skipped in the ``report``.
     """
+    # a `fix` that has started nodes can leave restore points behind, which count as its remaining findings
     work = _with_restore_points(work, report)
     down = left_down(work, cluster)
     if down:
@@ -151,7 +152,8 @@ def _half_done_step(work: PlannedWork, down: Sequence[str], directory: Path) -> 
         if step_id not in work.steps or not is_interrupted_procedure:
             continue
         procedure = entry.parameters.get("steps", "")
-        # neither needs an undo: a new plan continues the first kind, and an undo of the second would empty stores
+        # Neither kind is to be undone. A new plan can continue a repeatable procedure, and the undo of an irreversible
+        # one would start nodes with empty stores.
         if is_repeatable(procedure) or is_irreversible(procedure):
             continue
         # `before` has the notes for an undo: the step's nodes, and the files that it replaces

@@ -127,6 +127,7 @@ class MessageCatalog:
         for subject in self._rows:
             if rows := self._current_rows(subject, listing):
                 selected[subject] = rows
+        # in an object store, the chunks are saved only together with the version that uses them
         if self._objects:
             used_chunk_subjects = self._select_complete_versions(selected)
             self._drop_unused_chunks(selected, used_chunk_subjects)

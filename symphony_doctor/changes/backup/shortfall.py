@@ -112,6 +112,7 @@ def _count_required_and_expired(
     retention = config.get("retention", "")
     removes_consumed = retention in {"workqueue", "interest"}
     consumers = _consumer_progress(saved, archive) if removes_consumed else []
+    # without a TTL for each message, the oldest expire first: no expired message follows one that is still valid
     expires_in_order = not saved.config.get("allow_msg_ttl")
     expired = 0
     consumed = 0

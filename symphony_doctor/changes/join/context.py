@@ -258,9 +258,9 @@ class JoinContext:
     ) -> None:
         """Stop nodes one after the other, except those that this join has already stopped. Raises ``GateRefused``.
 
-        ``accepted_risks`` has the accepted risks. By default these are all, because the stop is part of the planned
-        outage that ``check_stops`` has just checked. ``verify`` runs after the gate has agreed, and can prevent the
-        stop by raising.
+        The gate, the doctor's safety check before each stop, refuses any risk that is not in ``accepted_risks``. By
+        default all are accepted, because the stop is part of a planned outage that the join has checked before.
+        ``verify`` runs after the gate has agreed, and can prevent the stop by raising.
         """
         nodes_to_stop = [node for node in nodes if self._is_running_by_name.get(node.name) is not False]
 
@@ -271,6 +271,7 @@ class JoinContext:
                 self._is_running_by_name.pop(node.name, None)  # its state is unknown if the stop fails
                 self.notify(f"Stopping {node.name}")
 
+        # the store, the ports and the log file of each server, according to its files before the join
         resources_by_node = {node.name: self._server_resources(node, node.before) for node in nodes_to_stop}
         shells = [service_shell(node) for node in nodes_to_stop]
         await self.current_change.stop(
@@ -309,15 +310,19 @@ class JoinContext:
         if request.credentials is not None:
             return
         extends_running_cluster = self.record.grows
-        # without a quorum the primary is alone, and the new nodes get the key with its accounts
+        # A running cluster is read as a whole, and all its nodes get the key. Otherwise only ``node`` is read and gets
+        # it: the new nodes receive the key later, with their copy of the primary's accounts.
         session.read_from(request if extends_running_cluster else request_for(request, (node,)))
         cluster = await session.observe()
         if lacks_system_account(cluster, session.access):
             plan = KeyPlan(node.name, is_extra=False, lines=(), spreads=extends_running_cluster)
             async with adding_key(self.current_change, plan):
-                # the node is not listed there if a push of the key was enough
+                # ``key_starts`` has the nodes that load the key at their next start. It lacks this node if pushing the
+                # JWT to the running servers was enough.
                 needs_restart = node.name in session.key_starts
                 if needs_restart:
+                    # a member of a running cluster may lose availability by this restart, but a known loss of data
+                    # blocks it
                     accepted_risks = _KEY_RESTART if node.is_member and extends_running_cluster else OUTAGE
                     await self.stop((node,), accepted_risks)
                 await self.start((node,))
@@ -352,7 +357,8 @@ class JoinContext:
                 raise GateRefused((node.name,), Operation.STOP, refusal)
             self.notify(f"Restarting {node.name}, because {why}")
 
-        # a cluster that this join creates has no clients yet that rely on its quorum
+        # The node will return. The quorum must hold only if the cluster existed before this join (``grows``): a new
+        # cluster has no clients yet that rely on it.
         accepted_risks = accepted_risks_of_join(returns=True, keeps_quorum=self.record.grows)
         try:
             await self.stop((node,), accepted_risks, require_no_loss_in_memory)
@@ -495,6 +501,7 @@ class JoinContext:
                 continue
             is_removed = await _request_removal(system, name)
             if is_removed:
+                # on some NATS versions, the removal is permanent only after the leader has stepped down
                 if warning := await store_removal(system, leader.name):
                     self.notify(warning)
                 return
@@ -668,6 +675,7 @@ class JoinContext:
         A stream is restored from its backup if its server has restarted, and otherwise only unfrozen. Any loss is added
         to the record. ``servers`` is the number of running servers.
         """
+        # ``carried`` lists the streams that were backed up, and ``is_held`` is true until they are in service again
         if not self.record.is_held:
             return
         saved_keys = set(self.record.carried)

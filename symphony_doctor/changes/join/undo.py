@@ -123,18 +123,21 @@ async def withdraw_to_primary(context: JoinContext) -> None:
     for _ in range(_MAX_ROUNDS):
         async with context.all_running() as system:
             await context.verify_versions(system, (context.server_name,))
-            # an earlier attempt may have frozen the memory streams
+            # an earlier attempt may have frozen the streams in memory, so put them back into service first
             await context.bring_back(system, node_count)
             await _move_streams_to_primary(context, system)
-            await context.back_up_memory_streams(system, "", node_count)  # backs up the memory streams
+            # the empty cluster name says that a standalone server will get them
+            await context.back_up_memory_streams(system, "", node_count)
             await context.stop(context.others)
-            # without a quorum, no stream is created any more
+            # The primary alone has no quorum, so no client can create a stream any more. Now check that it has every
+            # stream of the stopped nodes, and that each stream on disk has one replica.
             served = await read_streams(system, context.primary.name)
             on_primary = await read_metafiles(context.primary.shell, context.primary.before.store, is_running=True)
         only_elsewhere = await _directories_on_other_nodes(context) - on_primary.keys()
         has_all_streams = not _stream_directories(only_elsewhere)
         if has_all_streams and all(stream.config["num_replicas"] == 1 for stream in served if stream.is_file):
-            context.record.forget_sealed()  # the primary has the current streams
+            # the primary has the current streams, so the undo must not restore the older backups of sealed ones
+            context.record.forget_sealed()
             context.complete(Phase.WITHDRAWN)
             return
     async with context.all_running() as system:
@@ -148,7 +151,10 @@ def _stream_directories(directories: Iterable[str]) -> list[str]:
 
 
 async def _move_streams_to_primary(context: JoinContext, system: JetStreamClient) -> None:
-    """Leave each stream with data with one replica, on the primary, and write the streams to the join record.
+    """Move each stream that has data of its own to the primary, as its only replica, and write the join record.
+
+    For each stream, give the primary a replica, and make it the leader. Then verify that all replicas agree, drop the
+    others, and verify again that nothing was lost.
 
     Raises ``JoinFailed`` before any change if an account has no credentials, or if a stream that the primary lacks has
     no room for more replicas.
@@ -174,7 +180,9 @@ async def _move_streams_to_primary(context: JoinContext, system: JetStreamClient
                     # with a replica on each node, the primary has one too
                     await scaling.scale(ledger.account, stream.name, node_count)
                 elif unfinished_scaling := scaling_note_of(stream.config):
+                    # finish an interrupted scaling of this stream first
                     await scaling.scale(ledger.account, stream.name, unfinished_scaling.replicas)
+                # a standalone server does not load a consumer that is configured with several replicas
                 await _reset_consumer_replicas(client, stream)
                 if not await move_leader(client, stream.name, to=primary):
                     raise RepairFailed(f"{primary} does not become the leader of stream {stream.name}")
@@ -182,6 +190,7 @@ async def _move_streams_to_primary(context: JoinContext, system: JetStreamClient
         async def drop_other_replicas(stream: str) -> None:
             async with scaling_slots:
                 await move_leader(client, stream, to=primary)
+                # the plan of the undo has warned that a stream with sources can skip a few of their messages
                 await scaling.scale(ledger.account, stream, 1, only_on=primary, may_skip_sourced=True)
 
         await for_each(lead_from_primary, (stream for stream in batch if stream.name in existing_names))
@@ -286,6 +295,7 @@ async def _remove_empty_nodes(context: JoinContext, system: JetStreamClient, nod
             raise JoinFailed(_has_streams_message(node, len(stored)))
     for node in nodes:
         await context.remove(system, node.name)
+    # without the new nodes, the join is back in its phase before any node was changed
     context.complete(Phase.RECORDED)
 
 

@@ -164,7 +164,8 @@ class ScalingGuard:
         kinds = {difference.kind for difference in differences}
         if not was_scaled_up or kinds.isdisjoint(_CURED_BY_FEWER_REPLICAS):
             return False
-        # every server was compared, and the only difference is a limit that is reached
+        # The only difference is that the further replicas have filled a limit (``FULL``). With the system account
+        # (``servers``), every replica was compared, so whichever stays is complete.
         are_all_replicas_complete = kinds == {DifferenceKind.FULL} and self.ledger.servers is not None
         try:
             if not are_all_replicas_complete:

@@ -126,7 +126,9 @@ def _nodes_by_address(members: list[NodeDraft], routes: RouteMap) -> dict[str, t
     """Return the names of the nodes that may be at each route address.
 
     ``routes`` has three kinds of address. Its ``targets`` belong to one certain node, and its ``shared`` addresses to
-    one of several. At the ``expected`` addresses there is a further node, whose server may have answered with its name.
+    one of several. At an ``expected`` address there is a node that is not identified yet. If its server has answered,
+    its name is known. Otherwise it can be any node whose route address is unknown, preferably one that is named like
+    the host.
     """
     nodes_by_address: dict[str, tuple[str, ...]] = {address: (name,) for address, name in routes.targets.items()}
     nodes_by_address |= routes.shared

@@ -185,7 +185,9 @@ def _run_check(check: Check, cluster: Cluster, thresholds: Mapping[str, float]) 
             result = _validated(yielded)
             if isinstance(result, Gap):
                 gaps.append(result)
-            elif not _is_about_probe_bucket(result):  # it has no data, and the next `probe` removes it
+            # a finding on a probe's leftover bucket is dropped: that has no data, and the next `probe` removes it
+            elif not _is_about_probe_bucket(result):
+                # ``with_shell_lines`` converts the commands of checks that were written for version 1 of the API
                 findings.append(_interned(with_shell_lines(result, check), interned_parts))
             if len(findings) + len(gaps) > max_results:
                 crash = f"yielded more than {max_results} findings"

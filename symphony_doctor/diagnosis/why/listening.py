@@ -121,6 +121,9 @@ async def listen_to(
     With a login to the account, its advisories, pulls and writes are seen. Without one, only the system account's view
     remains: the declarations of streams and consumers, and the servers' message counters. ``given`` is the user of
     ``--as``, and ``announce`` prints the invitation to try again.
+
+    The counters are read before and after the wait, to count the pulls. At the end, the clients whose pulls were
+    refused are looked up.
     """
     listened = Listened(seconds, before=inquiry.cluster)
     inquiry.live.listened = listened
@@ -326,8 +329,9 @@ async def _has_one_connection_left(inquiry: RequestInquiry, account: str) -> boo
 def _leader_first(cluster: Cluster, complaint: Complaint) -> list[Node]:
     """Return the running nodes in the order in which to try a login: the leader of the consumer first.
 
-    If that node stops, the doctor's subscription to the pulls ends with the consumer's. On another node it would
-    remain, and turn the clients' "no responders" into a timeout.
+    The doctor subscribes to the consumer's pull subject, and never responds. If the leader stopped while the doctor was
+    subscribed on another node, clients would get a timeout instead of "no responders". On the leader's node, both
+    subscriptions end together.
     """
     wanted = (complaint.account, complaint.stream, complaint.consumer)
     leaders = [
@@ -371,6 +375,7 @@ def with_refusal(complaint: Complaint, live: LiveEvidence) -> Complaint:
         return complaint
 
     refusal = advisories[0]
+    # the user's own error stays if it is a persistent one that a known setting causes
     if not _blames_setting(complaint, user_error):
         complaint = replace(complaint, error=refusal.error)
     return complaint.with_names_in(refusal.subject)

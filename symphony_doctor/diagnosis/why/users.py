@@ -120,9 +120,11 @@ def permissions_in(rights: Mapping[str, Any]) -> Permissions | None:
 def refusal_reasons(
     cluster: Cluster, user: Jwt, account_claims: Mapping[str, Any], now: float
 ) -> Iterator[LoginRefusal]:
-    """Yield reasons in the keys and the form of its JWT why a server has refused a user, the most certain first.
+    """Yield the possible reasons why a server has refused a user's login, the most certain first.
 
-    The table of settings has the claims that restrict a login.
+    They are faults of the JWT's issuer, of its signing key, and invalid subjects in its permissions. The last reason is
+    always a guess: the client may sign with the wrong seed. Claims that restrict a login are not examined here, but by
+    the table of settings that `why` checks.
     """
     name = user.name or user.subject
     yield from _issuer_faults(cluster, user, name, now)

@@ -121,8 +121,7 @@ def _closing_brace(text: str, start: int) -> int:
 def _expand_braces(inner: str, variables: Mapping[str, str], depth: int, *, all_set: bool) -> str:
     """Return the value of ``${inner}``, where ``inner`` is ``NAME``, or a name with an operator as in ``NAME:-x``.
 
-    An unset variable without an operator gives an empty text, or raises ``ValueError`` with ``all_set``. Invalid
-    syntax
+    An unset variable without an operator gives an empty text, or raises ``ValueError`` with ``all_set``. Invalid syntax
     raises it too. ``depth`` is the number of expressions around this one.
     """
     name_match = _NAME.match(inner)

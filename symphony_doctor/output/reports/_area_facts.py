@@ -112,6 +112,7 @@ def _routes(report: Report) -> AreaFact | None:
         return AreaFact(
             f"{open_count} of {len(routes)} pairs of nodes report a connection", is_complete=False, count=count
         )
+    # check RT002 compares the routes in the nodes' configurations
     if _nodes_agree(report, "RT002"):
         return AreaFact("configured on all nodes; no server reported its connections", is_complete=False)
     return None

@@ -78,6 +78,7 @@ async def find_peers(
     The result has the new nodes, the visited hosts without a node, and the nodes on the known hosts without a
     directory.
     """
+    # a name lookup that hangs must not keep the doctor from ending
     use_daemon_threads()
     async with node_hosts((), environment) as hosts:
         search = _PeerSearch(hosts, login, known, seconds)
@@ -96,6 +97,7 @@ async def find_peers(
             await search.note_known(node)
         # visit the hosts of the routes, and then those of their routes. The results collect in `search`
         await search.follow(routes)
+    # a node whose login has failed is not tried again at once
     peers = sorted(map(_with_retry_delay, search.nodes), key=lambda node: node.place)
     located = {place: tuple(map(_with_retry_delay, host_nodes)) for place, host_nodes in located.items()}
     return Peers(tuple(peers), tuple(sorted(search.empty)), located)
@@ -278,7 +280,8 @@ class _PeerSearch:
         files = self._hosts.remote(host, host.host)
         deadline = Deadline.when_stalled(self._seconds)
         if self._login.is_unasked:
-            # the user has not asked for SSH, so all hosts share one timeout, also those that only a peer names
+            # The doctor tries SSH of its own accord, without the user's option. So the whole search gets one timeout,
+            # instead of a new one for each host.
             deadline.at = self._began + self._seconds
         try:
             # `settle` repeats the search until the remote files that it needs are fetched

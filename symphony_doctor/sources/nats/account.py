@@ -168,7 +168,8 @@ async def _ping_servers(connections: Iterable[Connection], seconds: float) -> li
     # by the id of a connected server: the responses through it, by the id of their sender
     pings_through: dict[str, dict[str, Ping]] = {connection.server_id: {} for connection in permitted}
     known_ids: set[str] = set()
-    # the second round asks for the servers that only some connections have found in the first
+    # The first round waits for the connected servers. Other servers can respond too, but perhaps through only some
+    # connections, so the second round waits for these on every connection.
     for _ in range(2):
         new_ids = {*pings_through, *chain.from_iterable(pings_through.values())} - known_ids
         known_ids |= new_ids

@@ -151,8 +151,9 @@ def _places(session: ChangeSession) -> list[StreamLocation]:
 async def _move_to_second_copies(copies: Iterable[tuple[StreamLocation, Key]], session: ChangeSession) -> None:
     """Move replicas out of their restore points into new folders of second copies, and warn of each.
 
-    These replicas can have messages that the cluster will lack, so only their owners may remove them. ``copies`` has
-    pairs of a restore point and a stream in it.
+    A restore point is discarded once its streams are restored. These replicas can have messages that the cluster will
+    lack, so they become second copies, which no repair removes. ``copies`` has pairs of a restore point and a stream in
+    it.
     """
     for place, keys in by_key(copies).items():
         base_path = f"{posixpath.dirname(place.path)}/{SECOND_COPIES}"
@@ -204,7 +205,8 @@ async def _restore(
     stay there if it was not restored, if a mirror of it has yet to be rebuilt, or if it was itself only rebuilt.
     """
     lacking = {saved.key: saved for saved in backup.manifest.streams if saved.key not in present}
-    # the restore frees the names in ``begun`` if they are still assigned although no server has their stream
+    # The meta group can still have the name of a stream that is on no disk. Marking the restore of such a stream as
+    # begun lets the restore free that name.
     possibly_assigned = _on_no_disk(session.cluster, lacking)
     history = replace(situation.history, begun=situation.history.begun | possibly_assigned)
     situation = replace(
@@ -248,8 +250,8 @@ async def _present_streams(backup: Backup, situation: RestoreSituation, session:
         live = _open_stream(situation, saved.key)
         if live is None:
             continue
-        # A rebuilt mirror has only its origin's messages. The journal distinguishes it from a restored one only while
-        # the run is unfinished.
+        # A mirror can be rebuilt from its origin instead of being restored, and then lacks what the origin has dropped.
+        # The journal shows which was done only while that restore is unfinished. In doubt, the messages are compared.
         may_be_rebuilt = live.is_mirror and (saved.key in history.mirrors or saved.key not in history.unfinished)
         was_restored = is_restored(history, live) and live.last >= saved.last_seq and not may_be_rebuilt
         if was_restored:

@@ -67,6 +67,9 @@ async def diagnose_and_repair(
 
     ``providers`` supply the actions of plugins. The first diagnosis waits up to ``wait`` seconds for a healthy cluster.
     ``shown`` are the checks of the report that the caller prints afterwards; empty if it prints none.
+
+    If a repair or a restart fails, or the cluster changes meanwhile, print the reason, diagnose again, and report the
+    run as aborted. In the result, a finding whose remedy did not help has its next remedy.
     """
     report = await _diagnose(session, chosen, wait)
 
@@ -81,7 +84,8 @@ async def diagnose_and_repair(
         report, _ = await session.diagnose(chosen)
         was_aborted = True
     except UsageError as error:
-        # the first screen offers --ssh before the doctor knows whether it works
+        # A diagnosis suggests --ssh without having tried it. If SSH has failed, add the command that repairs what is
+        # possible without it.
         if advice := advice_without_ssh(session):
             raise UsageError(f"{error}.\n{advice}") from None
         raise
@@ -96,10 +100,11 @@ async def diagnose_and_repair(
 async def _with_next_remedies(
     session: ChangeSession, progress: RepairProgress, report: Report, chosen: Sequence[Check]
 ) -> Report:
-    """Write the remedies that did not help to the journal, and return a new report, which has the next remedies.
+    """Record the remedies that did not help in the journal, and diagnose again to get the next remedy of each finding.
 
-    A finding whose remedy has changed in this way no longer counts as attempted, so that it gets a command again. If
-    all remedies have helped, return the same report.
+    A diagnosis reads the journal, and takes the recorded failures into account. If a finding no longer has its former
+    first remedy, its ID is removed from ``progress.attempted_ids``, so that the report offers a `fix` command for it
+    again. Return the new report, or the same one if all remedies have helped.
     """
     former_remedy_texts = {}
     for reported, remedy in ineffective_remedies(progress.rounds, report):
@@ -167,8 +172,8 @@ class RepairRun:
     async def in_rounds(self, report: Report, chosen: Sequence[Check]) -> Report:
         """Repair and verify in rounds, and return the last report of the ``chosen`` checks.
 
-        At a terminal, with restarts or with new access, repeat while there is progress. A repair can reveal further
-        faults, and a refused step can become possible.
+        A repair can reveal further faults, and a refused step can become possible. So another round follows while a
+        round reports that more may be repaired, and the new diagnosis still has work, up to ``_MAX_ROUNDS`` in all.
         """
         session = self._session
         unchosen = {check.code for check in session.checks} - {check.code for check in chosen}
@@ -196,6 +201,7 @@ class RepairRun:
         whole_plan = await self._plan(planner, report, unchosen)
         for line in timeout_lines(report):
             session.dialogue.notify(f"TIMEOUT {line}")
+        # ``is_covered``: the user has already agreed to all of this plan
         self._display.show(whole_plan, is_covered=self._agreement.covers(whole_plan))
         progress.note_planned(whole_plan, _asked_ids(session, report))
         if session.options.dry_run:
@@ -207,6 +213,7 @@ class RepairRun:
             return False
         progress.note_confirmed(whole_plan)
         self._display.expect(whole_plan)
+        # recorded before the first change, so that a later command can recognise an interrupted repair
         self.work.add(whole_plan)
         permits = whole_plan.permits | permits_of(session.options)
         access = planner.access(permits)
@@ -219,8 +226,13 @@ class RepairRun:
     ) -> bool:
         """Lock the nodes, and execute a confirmed plan with its restarts. Return true if another round may repair more.
 
-        The steps that wait for the system account are left to a later round. ``unchosen`` are the codes of the
-        checks that the user has not selected; their findings cause no restart.
+        The steps that need a login to the system account (``whole_plan.waiting``) are left to a later round. After the
+        last step, verify that clients can do all that they could before. ``unchosen`` are the codes of the checks that
+        the user has not selected; their findings cause no restart.
+
+        After a failure, the runner undoes what it safely can (``way_back``). ``PlanFailed`` is raised if it has undone
+        everything, if the round only added the signing key, or if the cluster has changed. Otherwise the failure is
+        only printed, so that the next round can repair what is left.
         """
         session = self._session
         progress = self.progress
@@ -242,6 +254,7 @@ class RepairRun:
                 await self._runner.run(change, self._steps(key, repairs, restarts))
                 await self._runner.verify_service(change)
             except PlanFailed as failure:
+                # a cause with its own exit status, such as an unwritable journal, is raised as it is
                 failure.raise_if_input_is_wrong(session.dialogue.notify)
                 has_cluster_changed = isinstance(failure.cause, ClusterChanged)
                 is_rolled_back = failure.way_back.is_complete
@@ -266,15 +279,19 @@ class RepairRun:
             return False
         may_continue = self.progress.may_restart or self._session.dialogue.can_ask
         has_changed = bool(repairs.outcomes or restarts.restarted)
-        # a liveness probe can restart a node before the doctor does, which also unblocks the repairs that waited for it
+        # ``foreseen`` are the findings that can be repaired only after this plan. If a liveness probe has restarted the
+        # nodes before the doctor could, the doctor has changed nothing, but these repairs are possible all the same.
         is_unblocked = bool(whole_plan.foreseen) and restarts.have_become_needless(whole_plan.restarts)
         return is_key_only or (may_continue and (has_changed or is_unblocked))
 
     def _steps(self, key: KeyPlan | None, repairs: Repairs, restarts: Restarts) -> Iterator[ChangeStep]:
         """Yield the steps of a round: the signing key for the system account, the repairs, and then the restarts.
 
-        The runner executes each step before it asks for the next, so the restarts follow from the outcomes of the
-        repairs. If the doctor may not restart nodes, print the commands for the user instead.
+        ``key`` is the plan that gives the doctor access to the system account, if it needs any. A node loads the new
+        key at its start. If this round restarts that node anyway, the key is prepared first, and spread to the other
+        nodes last. Otherwise (``key.is_extra``), adding the key is the whole round. The runner executes each step
+        before it asks for the next, so the restarts follow from the outcomes of the repairs. If the doctor may not
+        restart nodes, print the commands for the user instead.
         """
         session = self._session
         progress = self.progress
@@ -295,6 +312,7 @@ class RepairRun:
         elif not has_differences:
             # include the edits of earlier rounds: a restart that was unsafe then can be safe now
             yield from restarts.steps((*progress.edits_awaiting_restart(session.cluster), *outcomes))
+        # ``key_starts`` has the nodes that are to get the key at their next start
         if key is not None and key.node in session.key_starts:
             # the key still waits for the start of its node, which did not happen, so a later plan may try again
             self._permits |= {Permit.SYSTEM_KEY}
@@ -310,7 +328,9 @@ class RepairRun:
     def _nodes_to_lock(self, whole_plan: WholePlan, ready: RepairPlan, access: RepairAccess) -> list[NodeShell | Path]:
         """Return the nodes whose locks a round requires. ``ready`` has the repairs that it applies.
 
-        Starts alone require none, so that a lock which cannot be written does not keep a node down.
+        An edit of a file locks all nodes to whose files the doctor has ``access``. A restart or a new signing key for
+        the system account locks all running nodes. A round that only starts nodes locks none: a lock file that cannot
+        be written must not keep a node down.
         """
         session = self._session
         nodes: list[NodeShell | Path] = []

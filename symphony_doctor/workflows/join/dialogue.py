@@ -58,6 +58,7 @@ async def report_result(context: JoinContext, join: Join) -> int:
     """
     record = context.record
     context.notify("\n")
+    # the names of the streams that got fewer replicas than intended, by the reason
     under_replicated = join.replication.limited
     for reason, stream_names in under_replicated.items():
         print_paragraph(context, f"Too few replicas for {first_few(stream_names, 3)}: {reason}.")
@@ -67,9 +68,10 @@ async def report_result(context: JoinContext, join: Join) -> int:
     if record.replaced:
         context.notify("\n".join(machine_lines(context.nodes, record)))
 
-    # waiting does not bring the replicas that the join has omitted
+    # streams with too few replicas will not get more by themselves, so do not wait for a healthy cluster then
     wait_seconds = 0 if under_replicated else _HEALTH_WAIT_SECONDS
     errors = await _report_remaining_errors(context, wait_seconds)
+    # ``outdated`` are the members that still run with their former routes
     if join.outdated:
         print_paragraph(context, f"The new routes of {join_names(join.outdated)} take effect with the next restart.")
         if not errors:
@@ -115,10 +117,11 @@ def _summary_paragraphs(context: JoinContext, compared: Collection[tuple[str, st
     ``compared`` has the account and the name of each stream whose replicas were verified.
     """
     record = context.record
+    # ``record.confirmed`` has the streams for which the user has accepted a loss
     streams = [stream for stream in record.streams if stream.key in compared and stream.key not in record.confirmed]
     yield _cluster_summary(context, streams)
 
-    # the streams that only replaced nodes had are in `result_lines`
+    # ``lost_streams`` existed only on replaced nodes; the caller prints them separately
     reported_separately = {stream.key for stream in record.lost_streams}
     confirmed_losses = [key for key in record.confirmed if key not in reported_separately]
     if confirmed_losses:

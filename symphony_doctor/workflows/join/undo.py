@@ -70,8 +70,12 @@ async def confirm_and_undo(context: JoinContext) -> None:
 
 
 async def undo_after_failure(context: JoinContext) -> str:
-    """Undo a failed join if the primary was standalone and still has all data. Return a sentence on the outcome."""
+    """Undo a failed join if the primary was standalone and still has all data. Return a sentence on the outcome.
+
+    In any other case, or if the undo fails too, the sentence tells the user how to continue the join.
+    """
     record = context.record
+    # the join has extended a cluster (``grows``), or has given new nodes the names of lost members (``inherits``)
     was_cluster_before = record.grows or record.inherits
     if was_cluster_before:
         return resume_advice(record)
@@ -134,26 +138,30 @@ def resume_advice(record: JoinRecord) -> str:
 async def _prepare_undo(context: JoinContext) -> list[NamedLoss]:
     """Verify that an undo can run, and return its losses. Raises ``UsageError`` or ``InputError``.
 
-    Only an undo that makes the primary standalone again can lose data. If the undo works on a running cluster, also
-    point the session at the nodes with data, and update the record's list of mirrors that need no backup.
+    The primary is the node with which the join began. Only an undo that makes it standalone again can lose data. If
+    streams must move back to it, or the join has extended an existing cluster, the nodes with data are read first. That
+    also updates the record's list of mirrors that need no backup.
     """
     record = context.record
     if record.is_unstarted:
-        # a replacement that has started no new node, according to its record
+        # according to its record, this join was to replace members and has started no new node; verify that
         await _require_unstarted(context)
         return []
     if context.session.request.credentials is None and await _needs_system_account(context):
         raise UsageError("--creds FILE is missing. This undo needs system-account credentials")
 
+    # after the ``REVERSIBLE`` phases, other nodes than the primary can have streams
     must_move_streams_back = record.phase not in REVERSIBLE
     has_extended_cluster = record.grows
     if must_move_streams_back:
         await _observe_nodes_with_data(context, context.nodes)
-        # any other undo only restores the server's own files, and must work after an untested version was refused
+        # Only moving streams needs a tested NATS version. Any other undo just restores files, and must work even after
+        # the join has refused an untested version.
         await require_tested(context.nodes, context.session.request)
     elif has_extended_cluster:
         await _observe_nodes_with_data(context, [node for node in context.nodes if node.is_member])
 
+    # ``inherits``: the new nodes have taken the names of cluster members that were down
     was_cluster_before = has_extended_cluster or record.inherits
     only_files_remain = record.phase is Phase.WITHDRAWN
     if was_cluster_before or only_files_remain:
@@ -199,17 +207,23 @@ async def _require_unstarted(context: JoinContext) -> None:
 
 
 async def _apply_undo(context: JoinContext, *, is_config_only: bool) -> None:
-    """Take the new nodes out of service, unless the join only wrote files. Then restore all files."""
+    """Take the nodes that a join has added out of the cluster, and then restore the former files of all nodes.
+
+    With ``is_config_only``, the join has only written files, so no node is stopped or started. Otherwise the primary,
+    the node with which the join began, restarts with its old files, unless it was in a cluster before the join.
+    """
     record = context.record
     if record.phase is Phase.COMPLETE:
-        record.lost.clear()  # the join has reported its losses
+        # the finished join has already reported its losses, so the undo reports only its own
+        record.lost.clear()
     if record.is_unstarted:
-        # this replacement has started no new node, so none is a peer or has data to move
+        # This join was to replace members, and has not started a new node yet. So no new node is a peer or has data to
+        # move, and stopping them is enough.
         new_nodes = [node for node in context.others if not node.is_member]
         await context.stop([] if is_config_only else new_nodes)
     elif not is_config_only:
         await _remove_new_nodes(context)
-    # a primary whose cluster the join only extended keeps running
+    # ``grows``: the primary was in a cluster before the join, and keeps running in it
     restarts_primary = not is_config_only and not record.grows
     await _restore_files(context, restarts=restarts_primary)
 
@@ -232,7 +246,9 @@ async def _remove_new_nodes(context: JoinContext) -> None:
 async def _restore_files(context: JoinContext, *, restarts: bool) -> None:
     """Restore all files from their backups, the last change first.
 
-    With ``restarts``, the other nodes must be stopped already, and the primary runs as before afterwards.
+    With ``restarts``, the primary (the node with which the join began) is stopped first, and started with its old files
+    afterwards. The other nodes must be stopped already. If the primary's old configuration has a cluster block, warn
+    against starting them.
     """
     primary = context.primary.shell
     record = context.record
@@ -241,6 +257,7 @@ async def _restore_files(context: JoinContext, *, restarts: bool) -> None:
         await restore_sealed_streams(context)  # only for a join that an earlier release began
         # from here on the files of a cluster are incomplete, so only an undo may continue
         context.complete(Phase.WITHDRAWN)
+    # ``record.kept`` lists the replaced paths, and ``backup.kept`` is where the old content of one was saved
     for backup in reversed(record.kept):
         shell = context.nodes[backup.node].shell
         await put_back(shell, backup.path, backup.kept, is_new=backup.is_new)

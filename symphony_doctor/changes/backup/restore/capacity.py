@@ -44,6 +44,7 @@ def fit_streams(room: Room, streams: Sequence[SavedStream]) -> dict[Key, Fit]:
     room = _after_deleting(room, {stream.key for stream in streams})
     # the replica counts that remain to be tried for each stream, the highest first
     choices = {stream.key: _allowed_replica_counts(room, stream) for stream in streams}
+    # why a stream gets another count than that of the policy, or is not restored
     reasons = {}
     for stream in streams:
         if constraint := _replica_constraint(stream, len(room.nodes)):

@@ -65,8 +65,10 @@ async def restore_consumers(
             can_stay = is_new_mirror or restored.delivered.stream_seq <= last_seq
             if can_stay:
                 if can_reset:
+                    # otherwise a replica of a consumer in memory would lose the restored position at a restart
                     await _replicate_position(client, saved, restored)
-                # expect no more than the acknowledgement floor: from NATS 2.15 on, a cluster saves only that
+                # Only a snapshot is expected to bring a position, and at most the acknowledgement floor: from NATS 2.15
+                # on, a cluster saves only that. ``_START`` is position 0, which every replica has reached.
                 position = ConsumerPosition(ack_floor, consumer.deliveries) if saved.method == "snapshot" else _START
                 expected.append(_expected_consumer(consumer.name, consumer.config, position))
                 continue

@@ -270,6 +270,7 @@ class Loader(Struct, frozen=True):
                 await replay(self.client, options.config, file)
                 self.advance(saved.archive.size)
                 return await self._wait_until_settled(saved.name, replicas=0)
+            # the restore request has the configuration to use, and the stream's saved state
             head = SnapshotHeader(options.config, self.head(saved).state)
             return await upload(self.client, head, file, self.advance, is_unsized=options.is_unsized)
 

@@ -55,6 +55,7 @@ class ReplicaFiles:
         consumer_names = [match[1] for match in map(_CONSUMER.fullmatch, files) if match]
         for consumer_name in consumer_names:
             consumer = self._read_consumer(consumer_name)
+            # a consumer without a durable name counts too if it acknowledges messages and has a long inactive_threshold
             is_long_lived = not consumer.config.get("durable_name") and has_durable_position(consumer.config)
             if is_durable(consumer.config) or is_long_lived:
                 self.consumers[consumer.name] = consumer

@@ -195,7 +195,8 @@ class StreamSaver:
     async def _save_account(self, phase: int, account: str) -> None:
         """Save those streams of an account that the plan puts in this ``phase``, and add the failures to ``missing``.
 
-        An unchanged account needs no login if its streams can be hard-linked from earlier backups.
+        Two kinds of account need no login. One has only mirrors in memory, whose configurations are already in the plan
+        (``definitions``). The other is unchanged, so that its streams can be hard-linked from earlier backups.
         """
         if account in self._plan.definitions:
             self._note_definitions(self._plan.definitions[account])
@@ -336,7 +337,8 @@ class StreamSaver:
         if is_trial(config):
             self.trials.append(name)
             return
-        # the doctor closes a stream to clients by giving it a private subject
+        # An unfinished restore or join has replaced the stream's subjects by the doctor's private ones, to keep clients
+        # from writing. Its configuration is therefore not the real one.
         if restoring(config) or has_own_subjects(config):
             raise RequestFailed("an unfinished restore or join has closed it. Run that command again")
         if config.get("mirror") and config.get("storage") == "memory":
@@ -348,6 +350,7 @@ class StreamSaver:
             saved = await save_stream(client, account, name, self._folder.path, relative, live, advance)
         self._folder.note(saved)
         self.saved[key] = saved
+        # ``gap`` describes the keys or messages that the saved copy lacks
         if saved.gap:
             raise RequestFailed(saved.gap)
         if live.unanswered:
@@ -358,13 +361,16 @@ class StreamSaver:
     async def _read_live_stream(self, client: JetStreamClient, account: str, name: str) -> LiveStream | None:
         """Query a stream and its consumers; ``None`` for an offline mirror in memory. Raises ``RequestFailed``.
 
-        If the meta log has the stream, a consumer that does not respond counts only if the log has it too.
+        ``unanswered`` of the result names the consumers that did not respond, which makes the stream's backup fail. If
+        the doctor has read the stream's assignment from the meta group's log, only the consumers in that assignment are
+        named.
         """
         may_be_offline_mirror = self._may_be_offline_mirror(account, name)
         wait_seconds = 0 if may_be_offline_mirror else ELECTION_SECONDS
         try:
             live = await read_stream(client, name, wait_seconds)
         except RequestFailed as error:
+            # a deleted stream or a lost connection is another failure than an offline mirror
             is_offline_mirror = may_be_offline_mirror and error.code != Code.NO_STREAM and not client.was_lost
             if is_offline_mirror:
                 return None

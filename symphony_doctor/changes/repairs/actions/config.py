@@ -131,7 +131,12 @@ def _plan_edit(
 
 
 def _nats_step(change: SettingChange, cluster: Cluster, node: Node) -> ActionStep | Refusal:
-    """Return the step that changes one key in the nats.config of a node, or the reason why the doctor does not."""
+    """Return the step that changes one key in the nats.config of a node, or the reason why the doctor does not.
+
+    A copy needs a usable source file. Any other edit must be of a permitted kind, with one exception: store_dir may be
+    set back to the store that the server still uses. A new server_name must be free and lose no data. Finally, the key
+    must be in nats.config itself, not in an included file or a variable.
+    """
     key = change.key
     operation = change.operation
     value = change.value.strip('"')
@@ -199,6 +204,7 @@ def _build_nats_step(
         changes=(f"{key}: {difference}", "the old file is kept next to it"),
         risk=Risk.SAFE,
         afterwards=(Restart(node=node.name),) if needs_restart else (),
+        # the change takes effect only with that restart
         waits=needs_restart,
     )
 
@@ -285,7 +291,12 @@ def _place_outside_file(config: NatsConfig, settings: Sequence[Setting]) -> str 
 
 
 def _is_permitted_edit(key: str, operation: str, value: str) -> bool:
-    """Tell whether the doctor may make an edit of nats.config, other than a copy from another node."""
+    """Tell whether the doctor may make an edit of nats.config, other than a copy from another node.
+
+    A key may be removed, unless that takes away the node's name, addresses or JetStream. A new value must be a single
+    one. Routes may only be added, removed or replaced one by one, and must have no credentials. A value that is set
+    must have the type of its key.
+    """
     # with another store directory or encryption key, the server would lose its data
     if key.removeprefix("jetstream.") in {"store_dir", "key"}:
         return False
@@ -476,6 +487,7 @@ def _build_symphony_step(
         changes=(f"{key}: {old_value} -> {new_value}", "the old file is kept next to it"),
         risk=Risk.SAFE,
         afterwards=(Restart(node=node.name),),
+        # the change takes effect only with that restart
         waits=True,
     )
 

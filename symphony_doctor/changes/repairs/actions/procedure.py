@@ -199,7 +199,7 @@ def parameters_of(remedy: Remedy) -> dict[str, str]:
         if reason := _why_by_hand(step):
             return {"refused": reason}
         if isinstance(step, ExecutableStep):
-            # the execution does not need these two fields
+            # drop the printed heading and the list of discarded replicas, which the execution does not need
             executable.append(replace(step, heading="", discards=None))
     try:
         steps = msgspec.json.encode(executable).decode()
@@ -311,7 +311,8 @@ def _endangered_by_start(names: Sequence[str], cluster: Cluster) -> list[str]:
         # under another node's name, it would accept writes to that node's streams
         shares_server_name = node_of(cluster, name).peer_name in other_server_names
         risks = prediction.forecast(Operation.RESTART, [name]).risks
-        # of the predicted losses, only those count that the node's files cause; any other kind of risk counts too
+        # A ``PredictedLoss`` is certain, and counts only if the node's files cause it, as with a changed store_dir. Any
+        # other risk is a loss that cannot be ruled out, and always counts.
         has_risk_in_files = any(
             not isinstance(risk, PredictedLoss) or risk.danger in _DANGERS_OF_FILES for risk in risks
         )
@@ -468,6 +469,7 @@ async def _apply(procedure_step: ActionStep, action_io: ActionIO) -> str:
     replaced = await paths_to_replace(steps, files_of_steps, action_io)
     await _write_undo_record(procedure_step, steps, replaced, markers, action_io)
 
+    # the rebuild of one node waits only for that node's health; otherwise this is empty, for the whole cluster
     awaited_node = _node_to_await(procedure_step)
     # ``turn`` tracks the nodes that the steps have stopped and started, for the handling of a failure
     turn = ProcedureTurn()
@@ -589,8 +591,11 @@ class _RollbackNodes(NamedTuple):
 def _nodes_of_rollback(error: DoctorError, step: ActionStep, turn: ProcedureTurn) -> _RollbackNodes:
     """Choose the nodes to stop and to start for the rollback of a procedure whose ``turn`` has failed with ``error``.
 
-    Normally all nodes of the procedure stop, and those that ran before it start again. If earlier turns have finished,
-    or if the gate has refused a step, only the nodes that the failed turn has stopped take part.
+    A turn is a group of nodes that the procedure stops together and then starts again. Normally all nodes of the
+    procedure stop, and those that ran before it start again. If earlier turns have finished, or if the gate has refused
+    a step, only the nodes that the failed turn has stopped take part.
+
+    A node that would lose data by a start with its former files is not started. It is returned as ``endangered``.
     """
     to_stop = _without_undisturbed(split_names(step["nodes"]), step)
     formerly_running = _without_undisturbed(split_names(step["running"]), step)
@@ -705,13 +710,15 @@ async def _record_owners(step: ChangeOwner, action_io: ActionIO) -> FormerOwners
 def left_stopped_by_undo(step: ActionStep, before: Mapping[str, Any]) -> list[str]:
     """Return the nodes that are stopped after the undo of a procedure. ``before`` is the state in its journal entry.
 
-    These are the nodes that did not run before it, and those that would lose data by a start with their former files.
-    After the repair of a torn store, they are all of its nodes.
+    If the procedure has replaced files, these are the nodes that did not run before it, and those that would lose data
+    by a start with their former files. If it has also moved damaged ("torn") parts of a store aside, all nodes that the
+    undo stops stay stopped. If it has only changed the owners of files, its nodes stop only if none of them ran before.
     """
     if not before["replaced"]:
         # nodes that were down with the former owners of their files cannot run with these again
         was_down_for_owners = before.get("owners") and not before["running"]
         return list(before["nodes"]) if was_down_for_owners else []
+    # this omits the running servers for which the procedure has only derived configuration files
     stopping = _without_undisturbed(before["nodes"], step)
     if _moves_torn_parts(_decode_steps(step["steps"])):
         return stopping
@@ -735,6 +742,9 @@ async def _undo(step: ActionStep, before: Mapping[str, Any], action_io: ActionIO
 
     Damaged ("torn") parts that it has moved out of a store never come back. If files of such a node are restored, the
     node stays stopped. So does a node that would lose data by a start with its restored files.
+
+    Raises ``RepairRefused`` before any change if there is nothing to undo, if nodes would start with empty stores, or
+    if the nodes that stay stopped would cost the quorum.
     """
     replaced = msgspec.convert(before["replaced"], type=tuple[ReplacedPath, ...])
     owners = msgspec.convert(before.get("owners", ()), type=tuple[FormerOwners, ...])
@@ -749,6 +759,7 @@ async def _undo(step: ActionStep, before: Mapping[str, Any], action_io: ActionIO
     _require_quorum_afterwards(left_stopped, cast("StepIO", action_io).cluster)
     await require_reachable(nodes, action_io)
     action_io.began(before)
+    # marker files keep other commands from starting a node while its store is being replaced
     markers = msgspec.convert(before.get("markers", ()), type=tuple[CopyMarker, ...])
     if replaced:
         stopping = _without_undisturbed(nodes, step)

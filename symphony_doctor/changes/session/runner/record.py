@@ -82,7 +82,8 @@ class PlanRecord:
     ) -> None:
         """Write the phase of a step, with the ``facts`` that a later call cannot read from the cluster.
 
-        ``server`` is the ID of the server that the step is about to stop.
+        The entry is appended to the journal, with ``words`` as its message. ``server`` is the ID of the server that the
+        step is about to stop. A step without an ``action`` is not recorded.
         """
         if step.action:
             self.journal.append(self._remember(step, phase, words, facts, server))
@@ -107,7 +108,12 @@ class PlanRecord:
         facts: Mapping[str, Any] | None = None,
         server: str = "",
     ) -> JournalEntry:
-        """Make a new entry the last one of a step, and return it."""
+        """Build the journal entry for a step's new ``phase``, keep it as that step's last one, and return it unwritten.
+
+        A step keeps the ID of its first entry; a new step gets the next number in the plan. The parameters name the
+        cluster and the job, by which a later call finds this plan and continues it. ``server`` is the ID of the server
+        that the step is about to stop.
+        """
         last = self.last_of(step)
         step_id = last.step if last else f"{self._plan_id}-{len(self.last) + 1}"
         parameters = {"node": step.where, "identity": self.job.cluster, "job": self.job.digest, "server": server}
