@@ -664,10 +664,9 @@ def _refused_reload(node: Node) -> LogEvent | None:
 def _changed_file_finding(cluster: Cluster, node: Node, evidence: tuple[EvidenceEntry, ...]) -> Finding:
     """Return the finding for a nats.config that has changed since the server loaded it.
 
-    If the edit turns TLS of the routes on or off, the remedy is first to read the files of the unread nodes.
-
-    Routes work only if all nodes agree on TLS, so the other files decide whether the edit may be loaded. Otherwise, or
-    if no node is unread, the operator can load the file or revert the edit.
+    The remedy is to load the file, or to revert the edit. There is one exception: routes work only if all nodes
+    agree on TLS. So if the edit turns TLS of the routes on or off, and the files of some nodes were not read, the
+    only remedy is to read them.
     """
     cluster_block = node.nats_config.get().cluster
     running_tls = node.route_tls

@@ -59,6 +59,7 @@ def _tls_termination(path: ClientPath, forward_to_nodes: str) -> PathFailure | N
     return PathFailure(
         "ends TLS itself, so ordinary NATS clients get no greeting",
         f"{forward_to_nodes} as plain TCP, and configure TLS in nats.config",
+        # if the server offers TLS too, the finding is only a warning
         is_partial=path.offers_tls,
     )
 

@@ -135,6 +135,7 @@ def _memory_too_low(cluster: Cluster, stateful_set: StatefulSet, killed: list[tu
     )
     # if the pods run again, the kill explains only K8001, which reports the restart of a container
     explained_checks = _SYMPTOMS_OF_FAILING_POD if is_any_down else ("K8001",)
+    # the kill excludes every other cause, so no other finding may explain this one (``is_independent``)
     return replace(finding, explains=explained_checks, is_independent=True)
 
 
@@ -275,6 +276,7 @@ def _outdated_pods_finding(
         ),
         remedies=replace(restart_in_order, title=f"Replace {verb(count, 'the pod', 'the pods, one at a time')}"),
     )
+    # fields such as volumes decide which files a server gets, so their old values also explain unusable files
     file_symptoms = () if FILE_FIELDS.isdisjoint(fields) else _UNUSABLE_FILES
     return replace(finding, explains=(*_SYMPTOMS_OF_FAILING_POD, *file_symptoms))
 

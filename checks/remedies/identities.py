@@ -264,6 +264,7 @@ def share_identity(cluster: Cluster, kept: tuple[str, ...], others: Iterable[str
         # Every target keeps its store, so it has been a member of this cluster before. A smaller repair may then be
         # enough, but only the unread nats.config of the source can show that.
         return find_out(cluster, [source], f"what {listing(targets)} must change")
+    # a majority of empty nodes would outvote the data, so they get a copy of the source's store before they start
     must_copy_storage = _would_outvote_data(cluster, targets_losing_store, kept)
 
     commands = list(_back_up(cluster, targets, streams_to_save))

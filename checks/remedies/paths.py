@@ -59,13 +59,12 @@ def account_keys(node: Node) -> set[str]:
 def copy_accounts(
     heading: str, source: Node, target: Node, *, kept: BackupLocation | None = None
 ) -> tuple[AnyStep, ...]:
-    """Return the commands that give a stopped node the account JWTs of another; nothing if that has none.
+    """Return the commands that copy the account JWTs of ``source`` to the stopped ``target``; nothing if it has none.
+
+    A server looks up the accounts of its streams when it starts, before it has routes. It does not repeat a failed
+    lookup, so without the JWTs it can lack streams until its next start.
 
     If ``kept`` is a backup path, the target's present JWTs are first moved there.
-
-    A server looks up the accounts of its streams when it starts, before it has routes. It does not repeat a lookup
-    that
-    failed, so without the JWTs it can lack streams until its next start.
     """
     if not account_keys(source):
         return ()

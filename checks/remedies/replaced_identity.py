@@ -57,6 +57,7 @@ def restore_identity(cluster: Cluster, identity: DataIdentity) -> tuple[Remedy, 
     keep_new_account = move_meta_group(cluster, identity, names) if are_all_nodes_affected else None
     if keep_new_account is None:
         return (restore,)
+    # `fix` takes this way only if the operator chooses it, with --value-of and one of these nodes
     condition = "you have changed system_account on purpose"
     return restore, replace(keep_new_account, condition=condition, is_choice=True, is_alternative=True, values_of=names)
 
@@ -205,11 +206,11 @@ def _rename_account_directory(node: Node, old_account: str, new_account: str) ->
 
 
 def restart_with_own_identity(cluster: Cluster, identity: DataIdentity) -> Remedy:
-    """Return the remedy for servers that run with another identity than that of their data.
+    """Return the remedy for servers that run with another identity (operator and accounts) than that of their data.
 
     It stops them, moves aside the accounts that they have stored for the other identity, and starts them again. If
-    the
-    files of one of them are still wrong, the remedy only waits for the repair of these files (ID008).
+    the files of one of them are still wrong, a restart would load the wrong identity again. The remedy then has no
+    steps, and waits for the repair of these files (ID008).
     """
     names = identity.foreign_servers
     if not identity.foreign_files.keys().isdisjoint(names):

@@ -148,8 +148,10 @@ def _other_sites(name: str, listeners: list[ProxyListener], paths: list[ClientPa
     if _is_configured(name, listeners) or is_public_address:
         return {}
     certificates = _certificates_by_url(paths)
+    # a default site takes any name, so it is enough that the proxy's certificate is valid for this one
     if _is_served_by_default_site(name, listeners, certificates.values()):
         return {}
+    # the file shows the served names only if no site is meant for every name, as nginx's ``_`` is
     if _do_all_have_domains(listeners):
         return {listener.where: listener.names for listener in listeners}
     return {url: certificate.names for url, certificate in certificates.items() if certificate.names}

@@ -98,6 +98,7 @@ def _replicas_behind(cluster: Cluster, samples: ReplicaSamples, node: Node) -> d
     now = read_at(cluster, node.stream_directories)
     if not node.is_up or now - last_start(node) < _START_SECONDS:
         return {}  # it has had no time to catch up
+    # bundles can be from different times, and a store that was read much later than this one is always ahead
     comparable_nodes = _nodes_read_by(cluster, now + timing.LOST_QUORUM)
     behind = {}
     for key, replicas in samples.stored.items():

@@ -20,9 +20,9 @@ _Restarts = dict[str | None, tuple[AnyStep, ...]]
 def share_restart(report: Report) -> Report:
     """Return the report with its remedies changed so that several edits need only one restart of each node.
 
-    This concerns the first remedy of each root finding, if it only edits files and restarts. The restarts of such
-    remedies move to the last of them. Any other procedure keeps its order, and no restart moves behind one that
-    changes something, because that change can need the restarted node.
+    This concerns the first remedy of each root finding, if it only edits files and restarts. In a series of such
+    remedies, the last one gets all the restarts, and the others keep only their edits. A remedy that makes any other
+    change ends the series, because that change can need the restarted node.
     """
     new_remedies: dict[str, Remedy] = {}
     for group in _groups_that_can_share(report):

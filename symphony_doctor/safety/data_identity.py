@@ -237,8 +237,10 @@ class DataIdentity:
             return True
         if not self._has_second_meta_group(node):
             return False
+        # the server reports no identity, so infer it from whether nats.config was written before or after its start
         if running_identity is None:
             return self._has_loaded_foreign_file(node)
+        # a former member has streams that its nats.config trusts, and no user streams of another identity
         return running_identity.system_account != self.system_account and self._was_member(node)
 
     def _has_second_meta_group(self, node: Node) -> bool:
@@ -319,6 +321,8 @@ class DataIdentity:
             identity = identity_in(node, NATS)
             if former_account is None or identity is None or identity.system_account is None:
                 continue  # no replacement is known on this node
+            # The replacement does no harm on a node that has no streams, or is not clustered. It is a correction if the
+            # new identity fits the data, and the former account was of another operator.
             if not self._needs_meta_group(node) or self._is_correction(former_account, identity):
                 continue
             if self._count_nodes_that_used(former_account) > self._count_nodes_that_used(identity.system_account):

@@ -161,11 +161,11 @@ def preflight_unmeasured(cluster: Cluster, wanted: Iterable[tuple[Stream, int]])
 
 
 def source_needs(room: Room, stream: StreamUse) -> list[Need]:
-    """Return a need for each node that has a stream if all of them are full, so that none can fill a new replica.
+    """Return a need for more storage on each node with a replica of the stream, if all of these nodes are full.
 
-    A full server gives up the lead of a Raft group (raft.go, ``outOfResources``). The stream then has no leader, or
-    an
-    empty replica becomes its leader. The list is empty if one of these nodes is not known to be full.
+    A new replica is filled from the leader, and a full server gives up the lead of a Raft group (raft.go,
+    ``outOfResources``). The stream then has no leader, or an empty replica becomes its leader. The list is empty if
+    one of these nodes is not known to be full.
     """
     needs = []
     setting = "jetstream.max_file" if stream.is_file else "jetstream.max_mem"

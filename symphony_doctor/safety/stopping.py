@@ -144,6 +144,7 @@ def stopping(cluster: Cluster, names: Iterable[str], *, is_preview: bool = False
     Set ``is_preview`` for a plan: it trusts a leader's report that a replica is current, without a second sample.
     """
     nodes = tuple(dict.fromkeys(names))
+    # ``prediction`` knows what a server deletes at its next start, and ``holdings`` which data is only in memory
     prediction = Prediction(cluster)
     holdings = DataPlacement(cluster, prediction)
     stream_effects = _StreamEffects(cluster, nodes, holdings, is_preview=is_preview)
@@ -170,12 +171,15 @@ def stopping(cluster: Cluster, names: Iterable[str], *, is_preview: bool = False
         weakened=stream_effects.weakened,
         mirrors=stream_effects.mirrors,
         consumers=tuple(weak_consumers),
+        # the losses at the next start
         dangers=tuple(risk for risk in risks if isinstance(risk, PredictedLoss)),
         unknown=tuple(distinct_doubts),
+        # the data that exists only in the memory of these nodes
         lost=tuple(risk for risk in risks if isinstance(risk, OnlyCopy)),
         stopped_consumers=tuple(stopped_consumers),
         needs_second_sample=stream_effects.may_catch_up and has_one_sample,
     )
+    # add the reasons why the nodes may not come back
     return _with_next_start(effects, cluster, running_targets)
 
 
@@ -207,18 +211,25 @@ def _with_next_start(effects: StopEffects, cluster: Cluster, running: list[Node]
     is_whole_pair = len(cluster.nodes) == _NODES_IN_PAIR and not any(node.is_down for node in cluster.nodes)
     return replace(
         effects,
+        # nodes that are down already, and nodes that would have to begin loading their streams again
         down=_names_where(targets, lambda node: node.is_down),
         loading=_names_where(targets, lambda node: node.loading),
+        # nodes that may not start again: for their configuration, the owner of their data, or their systemd unit
         unstartable=_names_where(running, _has_unstartable_configuration),
         denied=_names_where(running, _may_be_denied_its_data),
         wrong_units=tuple(fault for _, fault in unit_faults),
         is_whole_pair=is_whole_pair,
+        # pods that would not return: their StatefulSet waits for another pod, or has a template that fails
         awaited_pods=_reasons_by_node(cluster, running, _awaited_pod),
         failing_template=failing_template,
+        # pods none of whose routes has a DNS name
         without_routes=_reasons_by_node(cluster, running, why_no_route_resolves),
+        # nodes that would start on another node's store, or load an older replica before the newest ones run
         shared_stores=tuple(shared_stores(cluster, [node.name for node in running])),
         older_copies=tuple(_older_replicas(cluster, running)),
+        # nodes whose certificate keeps them from opening their routes again
         refused=_reasons_by_node(cluster, running, route_certificate_flaw),
+        # pods whose store may not be on a persistent volume
         volatile=_names_where(running, loses_data),
     )
 
@@ -443,11 +454,12 @@ def _doubts_about_unreported_replicas(cluster: Cluster, names: tuple[str, ...]) 
 
 
 def _doubts_about_leaderless_streams(cluster: Cluster, names: tuple[str, ...]) -> Iterator[tuple[str, str]]:
-    """Yield the doubts that streams without a leader cast on a stop of ``names``: a node's name or "", and a reason.
+    """Yield the reasons why streams without a leader make it uncertain whether the nodes ``names`` can stop safely.
 
-    A stream that its servers have failed to load gets a leader only through a restart, so it must not block every
-    stop. It casts doubt only on a node whose replica is not the newest, because that replica might lead after the
-    start. Any other leaderless stream casts doubt on the whole stop.
+    Each reason comes with a node's name, or with "" if it concerns the whole stop. Any leaderless stream makes the
+    whole stop uncertain, except one that its servers have failed to load. That one gets a leader only through a
+    restart, so it must not block every stop. It is a reason only against a node whose replica is not the newest,
+    because that replica might lead after the start.
     """
     leaderless = _leaderless_streams(cluster)
     nodes_with_newest = reloadable_replicas(cluster)

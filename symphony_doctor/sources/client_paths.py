@@ -141,6 +141,7 @@ class ClientPathTester:
         channel = self._channel(replace(target, endpoint=endpoint_after_redirects), context)
         try:
             await channel.open(deadline)
+            # send credentials only to a node of this cluster, and only if TLS is used just as on the first connection
             if not self._may_send_credentials(channel, had_tls=has_tls) or user is None:
                 return path
             await channel.log_in(user, deadline)

@@ -227,9 +227,10 @@ def _restarted_servers(servers: Iterable[ServerAnswers]) -> dict[str, frozenset[
 
 
 def _reported_ids(answers: ServerAnswers) -> Iterator[str]:
-    """Yield the server id in each response of a server.
+    """Yield the server id in each response of a server. The caller takes two different ids for a restart.
 
-    If the server answered one request and was gone at a later one, also yield an empty id, so that it has two.
+    A server that answered one request and was gone at a later one should count as restarted too. So it also gets an
+    empty id, which differs from its real one.
     """
     if isinstance(answers.server, Seen):
         yield answers.server.value.server_id
@@ -261,9 +262,10 @@ def _half_started_servers(
 ) -> dict[str, frozenset[str]]:
     """Return the servers whose route port responds while their client port refuses. That state is transient.
 
-    The result maps each name to the server ids that were seen under it. More than one id means a restart. So an
-    empty id is added to the real one, and the caller treats the server as restarted.
+    The result maps each server name to two ids: the real one, and an empty one. The caller takes any name with more
+    than one id for a restarted server, so the empty id makes it treat these servers in the same way.
     """
+    # the server names of the nodes whose client port has refused the connection
     refusing_names = _servers_refusing_clients(answers, files)
     greetings = [probe.answer.value for probe in probes if isinstance(probe.answer, Seen)]
     return {

@@ -132,8 +132,10 @@ def _remaining_after_fix(work: PlannedWork, session: ChangeSession, codes: Colle
     cluster = session.cluster
     if work.command != "fix" or work.identity != identity_of(cluster):
         return work
+    # ``work.servers`` has, by node, the id of the server that had to be restarted
     not_restarted = {name: old_id for name, old_id in work.servers.items() if still_runs(cluster, name, old_id)}
     not_up = tuple(node.name for node in cluster.nodes if node.name in work.nodes and not node.is_up)
+    # the id of a finding begins with the code of its check
     other_findings = tuple(finding_id for finding_id in work.findings if finding_id.partition("-")[0] not in codes)
     if not (not_restarted or not_up or other_findings):
         return None

@@ -82,6 +82,7 @@ def _require_ports(snapshot: Snapshot) -> None:
 
     Only a command's first snapshot is tested: a change that has begun is not refused.
     """
+    # ``cut_off`` is set if this command has reached no port of any node, because SSH does not forward connections
     tunnels = current_tunnels()
     if tunnels is None or tunnels.has_begun_change:
         return
@@ -90,6 +91,7 @@ def _require_ports(snapshot: Snapshot) -> None:
     are_stopped = all(isinstance(instance, Seen) and instance.value.is_running is False for instance in instances)
     if tunnels.cut_off is not None and not are_stopped:
         raise NoEvidenceError("cannot check a change from this machine. Nothing was changed")
+    # the first snapshot has passed, so the later ones of this command are not tested
     tunnels.has_begun_change = True
 
 

@@ -47,6 +47,8 @@ def with_next_command(report: Report, cluster: Cluster, request: Request) -> Rep
     # more files of nodes cannot help if the first repair is a change in Kubernetes
     if not _begins_with_kubernetes_change(report):
         read_command = _command_to_read_nodes(gaps, cluster, request)
+    # Pods with only their monitoring port open can be diagnosed, but most repairs need the system account. So the
+    # report keeps this command for them too, although it is not their next command.
     key_command: tuple[str, ...] = ()
     if lacks_credentials or _are_pods_without_system_login(cluster, request):
         key_command = _command_to_add_key(report, cluster, request)
@@ -60,6 +62,7 @@ def with_next_command(report: Report, cluster: Cluster, request: Request) -> Rep
     if request.verification is not None or not request.network:
         return report
 
+    # ``reading_repair`` is the `fix` command that reads the same further nodes as ``read_command``
     lacks_access = lacks_credentials or _lacks_node_files(report, cluster)
     reading_repair = _as_repair(read_command, request)
     return replace(report, lacks_access=lacks_access, credentials_command=key_command, reading_repair=reading_repair)
@@ -233,11 +236,13 @@ def _command_to_log_in(
     """
     if reasons.isdisjoint({Reason.NO_CREDENTIALS, Reason.CREDENTIALS_REFUSED}):
         return ()
+    # a node has a seed of the system account or of a trusted operator, from which the doctor can get a login
     if has_system_key(cluster, or_operator=True):
         options = _options_that_use_seeds(report, reasons, request)
         return (*_RUN, *options) if options != request.options else ()
 
-    # the seeds can be in a symphony.config that was not read, or on one of several nodes with different operators
+    # No usable seed is known, but one may exist: in a symphony.config that was not read, or on one of several nodes
+    # with different operators. A file is asked for only if that is ruled out, and no credentials were given.
     may_have_seeds = report.has_unread_config or has_seed(operator_keys(cluster), cluster)
     if may_have_seeds or Reason.NO_CREDENTIALS not in reasons:
         return ()
@@ -257,9 +262,10 @@ def _options_that_use_seeds(report: Report, reasons: set[Reason | None], request
 
 
 def _command_to_add_key(report: Report, cluster: Cluster, request: Request) -> tuple[str, ...]:
-    """Return the `credentials` command if the cluster has no problem and a node may restart for it; otherwise nothing.
+    """Return the `credentials` command, which adds a signing key to the system account and restarts a node for that.
 
-    Problems come first, and `fix` gets the access that it needs.
+    Return nothing if the diagnosis was interrupted, or if no node may restart. Also return nothing if a finding must
+    be repaired first, because `fix` then gets the access that it needs by itself.
     """
     command = credentials_command(cluster, request)
     if not command or report.is_interrupted:
@@ -269,6 +275,8 @@ def _command_to_add_key(report: Report, cluster: Cluster, request: Request) -> t
     from symphony_doctor.safety.gate import Gate
     from symphony_doctor.safety.system_account_restart import lacking_files, refusal_of_key_restart
 
+    # A node may not restart if the safety gate refuses, or if it lacks the directory of a stream that it may lead,
+    # because the restart could truncate that stream.
     gate = Gate(cluster, is_preview=True)
     read_nodes = [node for node in cluster.nodes if isinstance(node.account_files, Seen)]
     no_node_may_restart = all(
@@ -290,8 +298,10 @@ def _comes_before_access(reported: ReportedFinding) -> bool:
 
 def credentials_command(cluster: Cluster, request: Request) -> tuple[str, ...]:
     """Return the command that makes system credentials; nothing if no node has a seed for it."""
+    # the command needs the seeds of live nodes; --no-seeds forbids their use
     if not request.uses_seeds or request.bundles:
         return ()
+    # a seed of the system account will do, and so will one of a trusted operator
     if not has_system_key(cluster, or_operator=True):
         return ()
     command = (PROGRAM, "credentials")

@@ -58,6 +58,8 @@ class RemovalState:
         continue_earlier_removal(self.record, self, is_dry_run=session.options.dry_run)
         last_entry = self.record.last_of(self)
         self.is_continued = last_entry is not None
+        # ``facts`` are what a later call cannot read from the cluster, so the journal keeps them; invalid ones are
+        # dropped
         try:
             self.facts = msgspec.convert(last_entry.before if last_entry else {}, RemovalFacts)
         except msgspec.ValidationError:

@@ -75,6 +75,7 @@ async def find_cause(
             await _inquire(
                 request, cluster, live, lambda inquiry: listen_to(inquiry, complaint, user, listen, announce)
             )
+            # take the error and the names from the most relevant refusal that was seen while listening
             complaint = with_refusal(complaint, live)
         error = known_error(complaint.error) or KnownError()
         diagnosis_request = _diagnosis_request(request, complaint, error, user, log_files)
@@ -91,6 +92,7 @@ async def find_cause(
         if not request.bundles and not report.is_interrupted:
             live.warnings = await asyncio.to_thread(read_warnings, cluster, log_files, secrets.redact)
 
+    # last, ask the servers for the evidence about this request that the diagnosis does not collect
     if request.network and not report.is_interrupted:
         is_interrupted = await _inquire(request, cluster, live, lambda inquiry: inquiry.follow(complaint, user))
         if is_interrupted:
@@ -114,6 +116,7 @@ def _diagnosis_request(
     """Adapt the options of a diagnosis to one complaint. The diagnosis fills ``log_files``, for a later search."""
     # one refused attempt is enough for a finding, and a muted finding can be the cause too
     judging = replace(request.judging, thresholds=(*request.judging.thresholds, *_ONE_ATTEMPT), mutes=())
+    # the diagnosis connects as clients do (``walks_paths``) only if a load balancer check can explain the error
     concerns_load_balancer = any(code.startswith("LB") for code in error.checks)
     return replace(
         request,
@@ -188,6 +191,8 @@ async def _result(context: RequestContext, request: Request, given: Complaint, u
     roots, related = _roots_and_related(causes, report)
     roots = _roots_for_display(roots, answer)
     related = [_without_fix(reported) for reported in related]
+    # ``meaning`` is the usual cause of the error. Omit it if a finding states it already, or the evidence contradicts
+    # it
     is_meaning_shown = any(cause.finding.title == context.error.cause for cause in causes)
     meaning = "" if is_meaning_shown or answer.contradicts_error else context.error.meaning
     return WhyResult(
@@ -262,7 +267,11 @@ def _sole_credentials_file(cluster: Cluster, request: Request, user: Credentials
 
 
 def _with_separate_restarts(report: Report, cluster: Cluster, request: Request) -> Report:
-    """Give each remedy its own restart. In `run` several findings share one, but `why` shows only the first."""
+    """Return the report with a restart in each remedy that needs one.
+
+    In the report of `run`, several remedies can share one restart, which only the last of them contains. `why` can
+    show one of these remedies without the others, so each must be complete.
+    """
     if not any(_shares_restart(reported) for reported in report.findings):
         return report
     renderer = RemedyRenderer(cluster, surroundings_of(request, cluster))

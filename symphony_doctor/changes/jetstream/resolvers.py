@@ -94,6 +94,7 @@ async def read_copies(system: JetStreamClient, account: str) -> ResolverCopies:
     responses = await system.servers(_VARZ, _Varz, enough=lambda so_far: len(so_far) >= _server_count(so_far.values()))
     reports = [varz or _Varz() for varz in responses.values()]  # an error becomes an empty report
     server_count = _server_count(reports)
+    # one response from each resolver, which is empty if that resolver has no JWT of the account
     stored_jwts = await look_up(system, account, server_count)
     trusted_keys = frozenset.intersection(*(varz.signers for varz in reports)) if reports else frozenset()
     return ResolverCopies(

@@ -176,9 +176,10 @@ def _stalled_streams(cluster: Cluster, problems: str, servers: set[str]) -> Iter
 
 
 def _stalled_consumers(cluster: Cluster, problems: str, servers: set[str]) -> Iterator[LedGroup]:
-    """Yield the consumers that are named in ``problems``, the text of a node's health check.
+    """Yield the consumers whose replica on one node is stalled, so that the caller can give them a new leader.
 
-    ``servers`` are the other running servers. One of them must lead the consumer, and another must be able to take
+    Such a consumer is named in ``problems``, the text of that node's health check. ``servers`` are the other running
+    servers. One of them must lead the consumer, and another must be a follower that responds, so that it can take
     over.
     """
     for node in cluster.nodes:

@@ -165,6 +165,7 @@ class Restarter:
         only when another node restarts too.
         """
         await asyncio.sleep(1)
+        # fail at once if the restore points show that a server has deleted data after this start
         await self._check_restore_points(name, is_up_enough=is_up_enough)
 
         awaits_replicas = not is_repair or _is_healthy_and_serving(before, name)
@@ -179,6 +180,8 @@ class Restarter:
                 if not why_unrecovered:
                     if not health_error:
                         return True
+                    # stop waiting if the node only had to be up, the time is over, or the errors are old or depend on
+                    # other nodes
                     if recovery.tolerates_errors(diagnosis, attempt.waited, is_up_enough=is_up_enough):
                         self.notify(f"{name} is up, but some findings on it remain")
                         return False

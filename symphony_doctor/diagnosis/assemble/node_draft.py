@@ -53,6 +53,7 @@ def drafts_from_files(given: Iterable[NodeFiles], scope: RunScope) -> list[NodeD
     for files in all_files:
         server_name = server_names[files.directory]
         unique_host = _unique_host(files, uses_of_host)
+        # the name that the operator gave, or else a unique server name
         proper_name = _proper_name(files, server_name, uses_of_server_name)
         name = _free_name(proper_name or unique_host, files.directory, used_names)
         used_names.add(name)

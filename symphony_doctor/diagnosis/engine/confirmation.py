@@ -74,15 +74,16 @@ def refutes(second: Sequence[CheckOutcome], first: Sequence[CheckOutcome], found
 def with_notes_on_gone_findings(
     third: Sequence[CheckOutcome], first: Sequence[CheckOutcome], found: Sequence[ReportedFinding], cluster: Cluster
 ) -> Iterable[CheckOutcome]:
-    """Yield the outcomes of the third sample, with a note on the findings ``found`` in the first one that are gone.
+    """Yield the outcome of each check after a third sample of the cluster, with a note on the findings that are gone.
 
-    Without the note, a fault that comes and goes would leave no trace. If the third sample lacks the evidence, it does
-    not show that they are gone, and the check gets a gap instead.
+    ``first`` and ``third`` are the outcomes of the same checks on the first and the third sample, in the same order.
+    ``found`` are the findings of the first sample.
 
-    ``first`` and ``third`` are the outcomes of the same checks on two samples of the cluster, in the same order.
+    Without the note, a fault that comes and goes would leave no trace. If the third sample lacks the evidence, it
+    does not show that the findings are gone, and the check gets a gap instead.
     """
     for latest, earliest in zip(third, first, strict=True):
-        # `is_confirmed` is true for a check whose findings need confirmation by a later sample
+        # a check needs confirming if a later sample must show its findings again
         if earliest.findings and not findings_need_confirming(latest.check):
             yield earliest  # one sample is enough for this check, so its first findings stand
             continue
@@ -186,12 +187,13 @@ def _has_certain_cause(
 def _with_confirmed_findings(
     latest: CheckOutcome, subjects_to_confirm: set[Subject], earlier: CheckOutcome | None, cluster: Cluster
 ) -> CheckOutcome:
-    """Remove from an outcome the findings on ``subjects_to_confirm`` that the ``earlier`` outcome does not have.
+    """Return the ``latest`` outcome of a check without the findings that its ``earlier`` outcome does not confirm.
 
-    They leave a gap if there is no earlier outcome, or if it lacked the evidence to show that they were absent.
+    The two outcomes are from two samples of the cluster. A finding on one of the ``subjects_to_confirm`` stays only
+    if the earlier outcome has a finding on the same subject.
 
-    ``latest`` and ``earlier`` are the outcomes of one check on two samples of the cluster. A finding is confirmed if
-    both have one on its subject. A gap says that the check could not decide on the removed findings.
+    If the earlier outcome is missing, or had less evidence, it does not prove that the removed findings were absent
+    then. The result then gets a gap, which says that the check could not decide on them.
     """
     earlier_subjects = {finding.subject for finding in earlier.findings} if earlier is not None else set()
     new_subjects = subjects_to_confirm - earlier_subjects

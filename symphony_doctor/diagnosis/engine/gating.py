@@ -294,6 +294,7 @@ class Gating:
         grounds do not count, because the remedy itself deals with them.
         """
         forbidding = set(_FORBIDDING_IN_OUTAGE if is_outage else _FORBIDDING) - waived
+        # a node that runs under another node's name has no vote, so the stop that gives it its own name costs no quorum
         if self._gets_own_name_back(names[-1], waived):
             forbidding.discard(RefusalKind.QUORUM)
         effects = self._gate.stopping(names)
@@ -301,6 +302,7 @@ class Gating:
             # The node would start on the store of another node. A remedy for another fault, such as a certificate, does
             # not repair that
             forbidding.add(RefusalKind.CONFIGURATION)
+        # the stop loses no message from memory, only the positions of consumers
         if effects.loses_only_positions:
             forbidding.discard(
                 RefusalKind.MEMORY

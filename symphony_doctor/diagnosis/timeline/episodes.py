@@ -61,6 +61,7 @@ def timeline_of(cluster: Cluster, since: float, until: float, repairs: Iterable[
     peer_logs = PeerLogs(histories)
     absences = _all_absences(histories, peer_logs)
     outages = outages_of(histories, absences, peer_logs)
+    # a node that had no quorum while the others had one gets the cause "cut off"
     absences = list(_with_cut_off_nodes(absences, histories))
     events = sorted((*_instant_events(histories, peer_logs), *repairs), key=attrgetter("at"))
     episodes = sorted(_episodes(_drafts(absences, outages), events), key=attrgetter("at"))
@@ -208,11 +209,13 @@ def _begin_and_end(absence: Absence, draft: _EpisodeDraft) -> list[TimelineEvent
     node returns with STARTED if its server had ended, and else with RETURNED. The end of a mere lack of a quorum gets
     no event.
     """
+    # omit the absence of a running node that only follows from the episode: it was brief, or began in a total outage
     if _is_only_consequence(absence, draft):
         return []
     kind = absence.cause.kind
     if absence.is_open or kind is EventKind.NO_QUORUM:
         return [absence.cause]
+    # LEFT only means that a peer has lost its route to the node, which does not show that the server ended
     has_server_ended = kind in DOWN and kind is not EventKind.LEFT
     if has_server_ended:
         return [absence.cause, TimelineEvent(absence.until, EventKind.STARTED, absence.node)]

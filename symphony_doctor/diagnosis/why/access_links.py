@@ -198,6 +198,8 @@ def _refused_client_logins(context: RequestContext) -> Iterator[Note]:
         title = f"The user JWT of {peer.label} is not valid"
         yield fault_note(title, "Reissue the user", f"{capitalised(fault)}.", node, is_sure=is_sure)
 
+    # The user's error is about a login, so a refused user that belongs to no known account may have been meant for the
+    # named account. That is a guess, so the latest such refusal is only a possible cause.
     if context.complaint.account and is_sure:
         # the last refused user that belongs to no known account may have been meant for this one
         for node, peer, user in islice(refused_users_without_account(context), 1):

@@ -91,6 +91,8 @@ def _judge_origin_settings(
             yield possible_cause(
                 title, DOMAIN_FIX, f"The stream has {origin.field}.external.api = {origin.api_prefix}."
             )
+    # The origin is in another account. Its imports are judged even without a known fault if the stream is behind or has
+    # never stored a message, or if nothing but an import can lead out of its account.
     elif is_broken or _may_be_stuck(stream, origin) or _needs_imports(context, stream.account):
         yield from _judge_imports_from_origin(context, stream, origin)
 
@@ -138,6 +140,7 @@ def _judge_request_import(context: RequestContext, stream: Stream, origin: Origi
     yield from _judge_needed_import(context, stream, request, "service", api_setting)
 
     imports = imports_for(context, stream.account, request, "service")
+    # the notes above have reported an absent import
     if not imports:
         return
     share = imports[0]
@@ -163,6 +166,7 @@ def _judge_delivery_import(context: RequestContext, stream: Stream, origin: Orig
     yield from _judge_needed_import(context, stream, delivery_subject, "stream", deliver_setting)
 
     imports = imports_for(context, stream.account, delivery_subject, "stream")
+    # the notes above have reported an absent import
     if not imports:
         return
     share = imports[0]

@@ -124,6 +124,7 @@ def origins_of(stream: Stream | None) -> list[OriginConfig]:
 def document_of(config: StreamConfig) -> dict[str, Any]:
     """Return the configuration of a stream as JSON, without its empty values and its free text."""
     document: dict[str, Any] = {}
+    # ``shown`` has each setting as text, by its dotted path such as "subjects.0"; this loop nests them again
     for path, text in config.shown.items():
         *parents, leaf = path.split(".")
         if path.startswith(("metadata", "description")):
@@ -131,6 +132,7 @@ def document_of(config: StreamConfig) -> dict[str, Any]:
         section = document
         for key in parents:
             section = section.setdefault(key, {})
+        # a value that is not valid JSON stays a text
         section[leaf] = text.strip('"')
         with suppress(ValueError):
             section[leaf] = json.loads(text)

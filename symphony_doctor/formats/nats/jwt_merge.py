@@ -14,16 +14,15 @@ _ABSENT: Final = object()
 def merged_claims(base: Jwt | None, overwritten: Sequence[Jwt], last: Jwt) -> dict[str, Any]:
     """Return the claims of an account's ``last`` update, with the lost changes of earlier updates merged in.
 
-    Another writer has updated the account several times, starting from ``base``, and the doctor's own JWT has
-    replaced the
-    updates in ``overwritten``. Some writers read the account from the resolvers before each update. Such a writer
-    may have
-    read the doctor's JWT, and its last update then lacks its own earlier changes, so these are merged back in. It is
-    recognised by the doctor's tags in its updates.
+    Another program has updated the account several times, starting from ``base``. Meanwhile the doctor pushed its
+    own JWT, which replaced the updates in ``overwritten``.
 
-    Any other writer has all its changes in its last update. Only the earlier revocations are added to that, because
-    a
-    revocation must never be lost.
+    If that program reads the account from the resolvers before each update, it may have read the doctor's JWT. Its
+    last update then lacks its own earlier changes, so these are merged back in. The doctor's tags in its updates
+    reveal such a program.
+
+    Any other program has all its changes in its last update. Only the earlier revocations are added to that, because
+    a revocation must never be lost.
     """
     updates = (*overwritten, last)
     writer_reads_resolvers = any(DOCTOR_TAG in str(claims_of(update)["nats"].get("tags")) for update in updates)

@@ -87,6 +87,7 @@ async def absent_replica(lab: LabServers, name: str) -> MadeFault:
         raise LabError(f"{name}: started its replica of {_NEW_BUCKET} each of {_MAX_ATTEMPTS} times")
     async with lab.client(owner.name, *common.others(lab, name)) as client:
         await buckets.put_records(client, _NEW_BUCKET)
+    # left alone, idle mirrors take up to 40 s to connect again
     await mirrors.reconnect(lab)
     return common.stream_fault(owner, _NEW_BUCKET, f"is assigned to {name}, but its replica is missing", (name,))
 
@@ -156,6 +157,7 @@ async def replica_not_replaced(lab: LabServers, name: str, *, account: str | Non
     await leadership.move_meta_leader(lab, meta_leader)
     async with lab.system_client(meta_leader) as system:
         await buckets.request(system, "SERVER.REMOVE", {"peer": name})
+    # the lack of space is over, but the replica was not replaced
     common.edit_nats_config(lab, full_node, small_limit, usual_limit)
     await _remove_from_routes(lab, name)
     return MadeFault(

@@ -43,6 +43,7 @@ def compare(before: ReportV1, after: ReportV1) -> ReportComparison:
     Findings are matched by ID, which is the same for the same problem in every run. Summaries are ignored.
     """
     current_by_id = {finding.id: finding for finding in _without_summaries(after.findings)}
+    # muted findings take part in the matching, so that one whose mute has ended does not count as new
     earlier_findings = _without_summaries((*before.findings, *before.muted))
     earlier_by_id = _by_current_id(earlier_findings, (*current_by_id.values(), *after.muted))
 
@@ -67,6 +68,7 @@ def compare(before: ReportV1, after: ReportV1) -> ReportComparison:
         still=tuple(unchanged),
         changed=tuple(changed),
         unknown=tuple(finding for finding in absent if finding.code not in checked_codes),
+        # the checks that were completed only for the earlier report
         undecided=tuple(sorted(_completed_check_codes(before) - checked_codes)),
     )
 

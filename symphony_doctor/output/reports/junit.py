@@ -39,6 +39,7 @@ def _suite_attributes(report: Report) -> dict[str, str]:
     crashed = report.results_of(CheckStatus.CRASHED)
     failed_codes = {reported.code for reported in report.findings if reported.severity > Severity.INFO}
     muted_codes = {reported.code for reported in report.muted} - failed_codes - {result.code for result in crashed}
+    # ``problems`` are errors such as a broken plugin; ``unseen`` is requested evidence that is missing
     unavailable_count = len(report.problems) + len(report.unseen)
     return {
         "name": _xml_line(report.cluster_name) or "unnamed cluster",

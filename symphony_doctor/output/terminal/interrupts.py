@@ -115,12 +115,11 @@ class _Interruption:
             self._task.cancel()
 
     def _enforce_deadline(self, _number: int, _frame: object) -> None:
-        """Handle the alarm after a signal: let the work end in order if it still can, or else raise the exception.
+        """Handle the alarm that follows a signal such as Ctrl-C: give the work more time, or end it by force.
 
-        It cannot if the event loop is blocked, as at a prompt, or if its time is over.
-
-        A signal such as Ctrl-C asks the event loop to cancel the main task, and starts this alarm. The exception is the
-        one that reports that signal.
+        The signal has asked the event loop to cancel the main task. The work gets more time while it is cleaning up,
+        until its allowed time is over. If the event loop is blocked, as at a prompt, the cancellation never arrives.
+        In that case, and when the time is over, raise the exception for the signal.
         """
         allowed_seconds = self._allowed_seconds()
         # an exception in any other task would end all tasks at once, also the connections that a cleanup needs

@@ -149,6 +149,7 @@ class NodeReader:
         self.container = node.container
         self.files = files
         self._paths: NodePaths
+        # the directory from which a relative log_file counts
         self._log_base = ""
         self._instance: Evidence[Instance] | None = None
         self._nats_evidence: Evidence[NatsConfig] | None = None
@@ -158,12 +159,14 @@ class NodeReader:
         self._store: StoreDirectory | Missing | None = None
         self._unused: tuple[UnusedStore, ...] = ()
         self._is_resolver_link_or_mount = False
+        # why the walk through the store failed, which yields its layout and the data that another user owns
         self._unread_trees: Missing | None = None
         self._layout: StoreLayout | None = None
         self._denied: tuple[DeniedData, ...] = ()
         # why a read ended early: by the store or the resolver, and under None for any other read
         self._failures: dict[PartialRead | None, Missing] = {}
         self._deadline = Deadline(0.0)
+        # other users may be able to read symphony.config, so its permissions need a further read
         self._may_be_public = False
 
     async def collect(self, deadline: Deadline, store_deadline: Callable[[], Deadline] | None = None) -> NodeFiles:
@@ -210,6 +213,7 @@ class NodeReader:
             self._is_resolver_link_or_mount = self._accounts.is_link_or_mount_point()
         self._layout = layout
         self._denied = tuple(denied)
+        # denied data is reported as a part of the instance, so a container needs one even if no process runs in it
         if denied:
             self._record_user_of_container(user)
 
@@ -248,7 +252,12 @@ class NodeReader:
         return user
 
     def _user_in_pod(self) -> int | None:
-        """Return the user of a pod's shell if it owns a part of the data. A sidecar or a debug pod can have another."""
+        """Return the user id that should own the data of a pod; ``None`` if it is unknown, or is root.
+
+        The doctor knows only the user of the shell through which it reads the files. In a sidecar or a debug pod,
+        that can be another user than the server's. So it counts only if it owns something in the store or in the
+        resolver's directory.
+        """
         user = self.files.reading_user()
         if not user:
             return None
@@ -351,6 +360,7 @@ class NodeReader:
         evidence = self._read_stable(self.node.nats_config, self._parse_nats_config)
         self._nats_evidence = evidence
         config = evidence.value if isinstance(evidence, Seen) else None
+        # the directory from which a relative log_file counts
         self._log_base = str(paths.base_of(config.log_file.value)) if config and config.log_file else ""
         accounts = self._locate_accounts(config, paths)
         store = self._locate_store(config, paths)

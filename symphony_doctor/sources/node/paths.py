@@ -69,6 +69,8 @@ class NodePaths:
         path = PurePath(written)
         if path.is_absolute():
             return self._directory
+        # The candidates are the server's working directory and storage location, and then the node's directory. A copy
+        # of a node skips the first two, because it still names those of the original.
         server_bases = () if self._may_be_copy else map(self._reachable_path, self._server_bases())
         candidates = [base for base in server_bases if isinstance(base, Path)]
         candidates.append(self._directory)

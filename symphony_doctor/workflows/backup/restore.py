@@ -342,6 +342,7 @@ class _RestoreWorkflow:
     async def run(self) -> int:
         """Show the plan, get it confirmed, apply it, and return the exit status."""
         is_dry_run = self._session.options.dry_run
+        # find the existing buckets that lack saved keys, and the streams that are incomplete in the backup (``gaps``)
         await self._find_missing_data()
         needs_bucket_confirmation = self._show_plan_and_ask()
         client_lines = await self._show_clients()
@@ -360,6 +361,7 @@ class _RestoreWorkflow:
             await self._finish_without_changes()
         elif not is_dry_run:
             await self._apply(client_lines)
+        # print the command that would also restore the refused streams, and replace the mirrors that are stale now
         self._offer_missing_options()
 
         report = document(self._backup, self._plan, self._result)

@@ -44,6 +44,7 @@ class Agreement:
 
         steps = self._confirmed_steps(whole_plan, is_agreed=is_agreed)
 
+        # ``waiting`` has the ids of the steps that need the login to the system account; keep the confirmed ones
         waiting = whole_plan.waiting & {planned.id for planned in steps}
         restarts = tuple(restart for restart in whole_plan.restarts if self._accepts_restart(restart))
         plan = replace(whole_plan.plan, steps=tuple(steps))
@@ -100,9 +101,11 @@ class Agreement:
         return True
 
     def _parts(self, whole_plan: WholePlan) -> Iterator[tuple[object, ...]]:
-        """Yield an identifier for each thing that a yes to a plan covers, to recognise it in later plans.
+        """Yield an identifier for each thing that the user accepts by saying yes to a plan.
 
-        These are the signing key for the system account, the steps, the restarts, and the pauses that restarts cost.
+        `fix` plans in several rounds, and asks again only if a later plan has an identifier that is new. There is
+        one for the signing key of the system account, for each step, for each restart, and for each cost of a
+        restart, such as a pause.
         """
         yield from self._access_parts(whole_plan)
         for planned in whole_plan.plan.steps:

@@ -179,6 +179,7 @@ class Restarts:
         """
         session = self._session
         due_nodes = due_restarts(session.report, outcomes, self._failed_restarts, self._ignored)
+        # start nothing while an interrupted repair by an earlier release has left a node down with an empty store
         if due_nodes and (warning := unmarked_copy_warning(session.cluster, session.journal.directory)):
             raise RestartFailed(warning)
         _report_manual_restarts(session, [name for name in due_nodes if name not in session.shells])
@@ -285,6 +286,7 @@ class RestartForRepair(ChangeStep):
             before = await restarter.control(session.shells[name], self._operation)
         except GateRefused as refusal:
             return self.result(StepVerdict.LEFT_OUT, str(refusal))
+        # a failed attempt counts as a restart too
         except RestartFailed:
             self._restarts.restarted.add(name)
             raise

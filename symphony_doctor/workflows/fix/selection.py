@@ -54,6 +54,8 @@ def plan_selected(
     repaired_ids = whole_plan.repaired
     unrepaired = [reported for reported in report.roots if reported.id not in repaired_ids]
 
+    # A refused repair is "foreseen" if this plan removes the cause of its refusal. A later round makes it, so it is not
+    # listed as unrepaired.
     if session.dialogue.can_ask or Permit.RESTART in permits:
         whole_plan = _with_foreseen(whole_plan, report)
         unrepaired = [reported for reported in unrepaired if reported not in whole_plan.foreseen]
@@ -188,6 +190,8 @@ def _is_open_choice(
     was_declined = progress.decisions.get(reported.id) is False
     if was_declined:
         return True
+    # The last case is a replica that lacks messages on a node which this command has started. The confirmation of that
+    # start covers the refill of the replica.
     needs_no_decision = (
         session.options.chooses(reported) or not is_choice(reported) or _is_short_after_start(reported, progress)
     )
@@ -213,10 +217,13 @@ def _is_worth_asking(reported: ReportedFinding, progress: RepairProgress, *, has
 def _refuse_for_permits(
     whole_plan: WholePlan, findings: Iterable[ReportedFinding], trial_plan: WholePlan, granted: frozenset[Permit]
 ) -> WholePlan:
-    """Name the missing options as the reason for those findings that a ``trial_plan`` with all permits repairs.
+    """Return the plan, with "the repair needs OPTION" as the reason for the findings that further options would repair.
 
-    A finding that is refused already keeps its reason, unless ``--system-key`` is among the missing options.
+    ``trial_plan`` was made for the same ``findings`` with all permits. A finding that is refused already keeps its
+    reason, unless ``--system-key`` is among the missing options. That option gives access to the system account, and
+    a lack of that access is itself a cause of refusals.
     """
+    # a permit is an option that allows a kind of change, such as --restart; ``granted`` are those that the user gave
     missing_permits = trial_plan.permits - granted
     if not missing_permits:
         return whole_plan

@@ -113,10 +113,12 @@ async def system_user_of(primary: NodeShell, session: ChangeSession) -> Credenti
     next_step = (
         "Then join the nodes. Unless they extend a cluster, Symphony is unavailable while its storage is copied."
     )
+    # the accounts that have streams on the primary
     accounts: list[str] = []
     for node in cluster.nodes:
         accounts.extend(stream.account for stream in stream_directories(node))
     await get_system_account(primary_session, next_step, accounts, is_alone=True)
+    # the operator has agreed to the key and to ``next_step``, so the plan of the join needs no second question
     if primary_session.is_confirmed:
         session.confirm_next_plan()
     return await system_user(primary_session.access, primary_session.cluster)

@@ -56,7 +56,8 @@ def plan_lines(backup: Backup, buckets: Sequence[BucketComparison], *, is_diff: 
     pending: list[ComparedKey] = []
     for comparison in buckets:
         yield from _bucket_lines(comparison, is_diff=is_diff)
-        # a key that was added after the backup has no sequence, and is not among the matched ones
+        # ``matched`` counts the selected keys of the backup, and ``keys`` lists only those that differ. A key that was
+        # added after the backup is listed too, but has no sequence, and is not subtracted.
         differing_count = sum(1 for key in comparison.keys if key.sequence)
         unchanged_count += comparison.matched - differing_count
         pending += comparison.pending

@@ -33,6 +33,7 @@ def whole_plan(situation: RestoreSituation, selection: RestoreSelection) -> Rest
     positions. Raises ``UsageError``.
     """
     plan = plans.make_plan(situation, selection)
+    # a stream that a client has deleted and created again shares only its name with the saved one, not its sequences
     last_seq_of_recreated = {}
     for saved in situation.manifest.streams:
         if _was_recreated(situation, saved):
@@ -150,6 +151,7 @@ class _MirrorPlanner:
             checked_steps = plans.check_feasibility(self._situation, account_steps, future_cluster, steps, plan.version)
             for key, step in checked_steps.items():
                 is_required = not rebuilds[key].is_optional
+                # before NATS 2.11.5, a mirror stalls if the expected revision of a key differs from its own content
                 can_rebuild_reliably = step.action.changes and plan.version not in MIRROR_CHECKS_REVISIONS
                 if is_required or can_rebuild_reliably:
                     self._steps[key] = step
@@ -179,6 +181,7 @@ class _MirrorPlanner:
         live = self._situation.streams.get(key)
         if live and not live.is_mirror:
             return None  # another kind of stream has taken the name of a recorded mirror
+        # the existing mirror, unless an interrupted restore has left it closed to clients
         open_mirror = self._stream_if_open(key)
         origin_step = self._steps.get(origin_key)
         if open_mirror and origin_step and origin_step.action.changes:
@@ -237,6 +240,7 @@ class _MirrorPlanner:
         recorded = self._recorded.get(key)
         if recorded is None or origin_key not in history.unfinished:
             return None
+        # the existing mirror, unless an interrupted restore has left it closed to clients
         open_mirror = self._stream_if_open(key)
         is_rebuilt = open_mirror and key in history.unfinished and plans.is_restored(history, open_mirror)
         if is_rebuilt:

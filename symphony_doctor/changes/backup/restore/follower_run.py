@@ -128,7 +128,8 @@ class FollowerHandler:
             if mirror.key not in self._plan.mirrors:
                 continue
             title = f"Record the definition of mirror {self._plan.label(mirror.key)}"
-            # only a rebuild that still awaits the operator's confirmation has a word to confirm it with
+            # the rebuild is allowed unless it still awaits a confirmation; ``confirm_with`` is the word to type for
+            # that
             is_allowed = not step.confirm_with
             definition = msgspec.json.encode((mirror, is_allowed)).decode()
             entries.append(

@@ -523,6 +523,7 @@ def _plan_existing_stream(
     """
     has_nothing_to_lose = _is_certainly_empty(existing)
     was_emptied = has_nothing_to_lose and saved.messages
+    # an interrupted run of this restore has loaded the stream already
     was_just_restored = saved.key in situation.history.unfinished
     # with --stream, an emptied stream is replaced even if its last sequence is up to date
     if is_selected_by_name and was_emptied and not was_just_restored:
@@ -531,7 +532,8 @@ def _plan_existing_stream(
     has_reached_saved_end = existing.last >= saved.last_seq
     if has_reached_saved_end:
         was_restored = is_restored(situation.history, existing)
-        # an operator names the original with --stream in order to replace it
+        # The original is the very stream that was saved, and was not created again since. It counts as up to date,
+        # unless the operator names it with --stream in order to replace it.
         is_unnamed_original = is_original(saved, existing) and not is_selected_by_name
         if was_restored or is_unnamed_original:
             return _plan_up_to_date_stream(situation, saved, existing, was_restored=was_restored)

@@ -38,7 +38,13 @@ class ProcedureTurn:
         return self.finished.isdisjoint(self.nodes)
 
     def begin(self, step: ExecutableStep) -> None:
-        """Note a step before it runs, so that even a failed start counts as attempted. A stop can begin a new turn."""
+        """Record a step before it runs, so that even a failed start counts as attempted.
+
+        A turn is a set of nodes that a procedure stops together, and then starts again. Once all of them have
+        started, the next stop or restart begins a new turn, and they move to ``finished``. A restart counts as both
+        a stop and a start. A plain stop is recorded only after it has run. ``starting`` is the node whose start is
+        being attempted.
+        """
         name = step.node or ""
         is_turn_complete = bool(self.started) and set(self.stopped) <= set(self.started)
         if isinstance(step, Stop | Restart) and is_turn_complete:
