@@ -368,8 +368,7 @@ def _reports_no_route(node: Node) -> bool:
 
 def refusals_of_stop(effects: StopEffects) -> Iterator[GateRefusal]:
     """Yield all reasons not to stop nodes, the worst first."""
-    # ``lacks_stream_list`` means that the quorum would be lost only if the nodes whose state is unknown are down
-    if not effects.keeps_quorum and not effects.lacks_stream_list:
+    if not effects.keeps_quorum and not effects.depends_on_unknown_peers:
         counts = f"{plural(effects.peers_left, 'node')} would remain up, {effects.peers_needed} are needed"
         advice = "Add a third node first" if effects.is_whole_pair else "Start the nodes that are down first"
         yield GateRefusal(RefusalKind.QUORUM, f"Quorum: {counts}, so all writes would stop", advice=advice)

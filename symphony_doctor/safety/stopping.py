@@ -80,7 +80,7 @@ class StopEffects(Struct, frozen=True):
     """nodes whose certificate keeps them from opening their routes again, each with the reason"""
     volatile: tuple[str, ...] = ()
     """pods whose store may not be on a persistent volume"""
-    lacks_stream_list: bool = False
+    depends_on_unknown_peers: bool = False
     """the quorum would be lost only if nodes whose state is unknown are down"""
     remote_peers: int = 0
     """the peers of the meta group behind gateways"""
@@ -166,7 +166,7 @@ def stopping(cluster: Cluster, names: Iterable[str], *, is_preview: bool = False
         peers_left=certainly_up,
         peers_needed=quorum.needed,
         remote_peers=len(quorum.remote),
-        lacks_stream_list=depends_on_unknown_peers,
+        depends_on_unknown_peers=depends_on_unknown_peers,
         unavailable=tuple(stream_effects.unavailable),
         weakened=stream_effects.weakened,
         mirrors=stream_effects.mirrors,

@@ -116,4 +116,4 @@ def test_only_the_frame_makes_a_change():
     """The import contract protects the services; this protects the object that uses them."""
     sources = Path(symphony_doctor.__file__).parent.rglob("*.py")
     users = (path for path in sources if path.name == "session.py" or "changes.session" in path.read_text())
-    assert [path.name for path in users if re.search(r"\bChange\(", path.read_text())] == ["session.py"]
+    assert [path.name for path in users if re.search(r"\bConfirmedChange\(", path.read_text())] == ["session.py"]

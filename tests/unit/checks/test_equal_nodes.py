@@ -141,7 +141,7 @@ def test_no_remedy_removes_or_outvotes_the_peers_of_another_cluster() -> None:
 def test_a_node_may_stop_only_if_the_leader_confirms_the_remote_peers() -> None:
     assert stopping(with_peers(3), ["node3"]).keeps_quorum
     unconfirmed = stopping(with_peers(3, leader="far0"), ["node3"])
-    assert (unconfirmed.keeps_quorum, unconfirmed.lacks_stream_list) == (False, True)
+    assert (unconfirmed.keeps_quorum, unconfirmed.depends_on_unknown_peers) == (False, True)
     assert not stopping(with_peers(3, offline=True), ["node3"]).keeps_quorum
 
 
