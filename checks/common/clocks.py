@@ -19,7 +19,8 @@ def is_young(cluster: Cluster, name: str, seconds: float) -> bool:
 def gaps_during_elections(cluster: Cluster, seconds: float) -> Iterator[Gap]:
     """Yield a gap for each server that started less than ``seconds`` ago, because it may still elect a leader.
 
-    Yield nothing if a node is down.
+    A check reports these gaps in place of findings that an election could explain. If a node is down, nothing is
+    yielded, so the check reports its findings at once.
     """
     if any(node.is_down for node in cluster.nodes):
         return

@@ -341,13 +341,15 @@ def _unequal_limit_finding(limit: str, nodes: tuple[str, ...], sizes: _Sizes) ->
 
 
 def _with_choice_of_limit(cluster: Cluster, limit: str, finding: Finding, sizes: _Sizes) -> Finding:
-    """Let the operator choose between the usual limit and a lower one that may have been set on purpose.
+    """Turn a finding on unequal limits into a choice for the operator, if the lower limit may have been set on purpose.
 
-    Copying the lower limit is offered only if the streams of all other nodes fit into it. The finding is returned
-    unchanged if there is no usual limit, if a node has a higher one, or if no change looks deliberate.
+    The nodes of the ``finding`` deviate, and the usual limit is that of the other nodes. ``sizes`` has the value of
+    ``limit`` on each node, in bytes. A lower limit looks deliberate if it is not 0, is in the newer file, and its node
+    works.
 
-    The nodes of the ``finding`` deviate; the usual limit is that of the other nodes. ``sizes`` has the value of
-    ``limit`` on each node, in bytes.
+    The operator can then restore the usual limit, or copy the lower one if the streams of all other nodes fit into it.
+    The finding is returned unchanged if there is no usual limit, if a node has a higher one, or if no change looks
+    deliberate.
     """
     usual_nodes = sorted(sizes.keys() - set(finding.nodes))
     if not usual_nodes or not _has_highest_limit(usual_nodes[0], sizes):

@@ -323,6 +323,7 @@ def _outage_finding(
         title = f"Quorum is lost: the host names of {listing(down)} do not resolve"
         remedies = (resolve_names, *bring_up(cluster, down))
 
+    # the finding claims that writes to these streams fail
     streams_without_writes = tuple((key.account, key.name) for key in unavailable)
     finding = node_finding(
         title=title,
@@ -333,6 +334,7 @@ def _outage_finding(
         remedies=remedies,
         claims=(Claim(ClaimKind.WRITE_FAILS, streams=streams_without_writes),) if unavailable else (),
     )
+    # the nodes can be down for different reasons, so other findings explain this one only if they cover all the nodes
     return replace(finding, needs_cause_on_each_node=len(finding.nodes) > 1)
 
 

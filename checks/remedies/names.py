@@ -32,8 +32,9 @@ from .procedures import step
 def name_server(cluster: Cluster, node: str) -> Remedy:
     """Return the remedy that gives a node the server name under which the meta group knows it, else a free one.
 
-    If the node has accepted writes under the name of another one, the rename would delete these second copies. The
-    remedy then moves them aside first, or asks for the evidence on whether there are any.
+    A node that has run under the name of another one may have accepted writes for that node's streams. The rename would
+    delete these second copies, so the remedy moves them aside first. If it is unknown whether there are any, the remedy
+    asks for that evidence. If nats.config has the right name already, a restart is enough.
     """
     former = former_name(cluster, node)
     if former is None:

@@ -123,8 +123,9 @@ def use_former_store(cluster: Cluster, former_stores: Mapping[str, FormerStore])
     ``former_stores`` has these stores by node. Using them is safe if every node has one, or if each of their streams is
     assigned to its node alone. Otherwise the remedy only asks the operator to keep the directories.
 
-    Normally store_dir is set back. But a majority of former stores would conflict with the newer stores of the
-    remaining nodes, so then the streams are copied into the stores in use. Newer data stays on the disk either way.
+    Normally the nodes are stopped, and store_dir is set back. But if they are a majority and not all nodes, their older
+    meta group would conflict with that of the remaining nodes, and the winner would delete the streams of the other.
+    Then the streams are copied into the stores in use instead. Newer data stays on the disk either way.
     """
     names = tuple(sorted(former_stores))
     # beside newer stores, a server keeps its messages only in streams that are assigned to it alone
@@ -138,6 +139,7 @@ def use_former_store(cluster: Cluster, former_stores: Mapping[str, FormerStore])
         return _keep_both_stores(cluster, names, "directories")
     if _has_two_histories(cluster, names):
         return put_back_single_copies(cluster, former_stores)
+    # step 1 stops the nodes. After the edits, a check makes sure that the former stores' meta group knows their streams
     edits = [
         _set_store_dir("2. ", name, parent(former_stores[name].path), discard_store(cluster, name)) for name in names
     ]
@@ -229,7 +231,8 @@ def put_back_single_copies(cluster: Cluster, former_stores: Mapping[str, FormerS
     """Return the remedy that copies streams with one replica from the former store of each node into its present one.
 
     ``former_stores`` are the stores that were in use before store_dir changed, by node. Copying is safe because no
-    other node has a replica that could differ.
+    other node has a replica that could differ. One node at a time is stopped, and each present stream is moved aside
+    before the former one takes its place. A follow-up names the further streams that the doctor could not compare.
     """
     names = tuple(sorted(former_stores))
     commands: list[AnyStep] = []
@@ -269,6 +272,7 @@ def _uncompared_single_copies(cluster: Cluster, former_stores: Mapping[str, Form
     prediction = Prediction(cluster)
     assignments = prediction.assignments or {}
     uncompared: list[StreamKey] = []
+    # ``unused`` has by node a store that its server does not use, and the streams of which it is known to have more
     for name, (store, known_to_differ) in prediction.unused.items():
         if name not in former_stores:
             continue

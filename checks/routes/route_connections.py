@@ -219,9 +219,11 @@ def _round_trip(route: Route) -> float:
 
 
 def _is_persistent(cluster: Cluster, end: RouteEnd, now: RouteConnection, min_bytes: int, min_seconds: float) -> bool:
-    """Tell whether a connection had a backlog of ``min_bytes`` before too, and needs ``min_seconds`` to send it.
+    """Tell whether the backlog of a route's connection persists, and is not just a burst.
 
-    With a single sample, every backlog counts as a suspicion.
+    ``now`` is the connection in the present sample, as the server ``end`` reports it. The backlog persists if the
+    earlier sample had at least ``min_bytes`` too, and sending the present one takes ``min_seconds`` or more at the rate
+    between the samples. Without an earlier sample nothing can refute it, so the result is true.
     """
     if not isinstance(cluster.earlier, Seen):
         return True
@@ -230,7 +232,8 @@ def _is_persistent(cluster: Cluster, end: RouteEnd, now: RouteConnection, min_by
     before = next((connection for connection in earlier_connections if connection.number == now.number), None)
     if before is None or before.pending_bytes < min_bytes:
         return False
-    # the server counts a payload as sent as soon as it is queued, and omits its subject and protocol
+    # ``sent_bytes`` counts a payload as soon as it is queued. Unlike ``pending_bytes``, it omits the subject and the
+    # protocol text of each message, so an estimate of those is added
     queued_bytes = now.sent_bytes - before.sent_bytes + _MESSAGE_OVERHEAD * (now.sent_messages - before.sent_messages)
     drained_bytes = queued_bytes + before.pending_bytes - now.pending_bytes
     # pending_bytes / (drained_bytes / seconds) >= min_seconds, without a division by zero

@@ -165,7 +165,7 @@ class _OriginComparer:
         only_in_origin = self._count_surplus(origin, mirror) if copies_everything else 0
         if only_in_origin > 0 and not _is_cache(mirror.config, origin.config):
             return self._with_size_limit(link, self._lacks_messages_finding(link, mirror, origin, only_in_origin))
-        # only a user's mirror of a system bucket must have exactly the same messages
+        # only a view, which is a user's mirror of a system bucket, must have exactly the same messages as its origin
         if self._has_other_values(mirror, origin) and self._is_view_with_equal_counts(link, mirror, origin):
             detail = "Their bytes or times differ at equal sequences, as after a restore. Readers may get old keys."
             return self._finding(link, mirror, origin, f"has other values than its origin {link.origin.name}", detail)
@@ -237,7 +237,8 @@ class _OriginComparer:
     def _is_stalled(self, link: OriginLink, state: StreamState, origin: StreamState) -> bool:
         """Tell whether a mirror or source is connected and behind, and stores nothing new without a visible reason.
 
-        ``state`` is that of the copying stream, and ``origin`` that of the stream it copies.
+        ``state`` is that of the copying stream, and ``origin`` that of the stream it copies. A visible reason is that
+        the stream is catching up, is full, or may still be connecting.
         """
         upstream = _connected_upstream(state, link.origin.name)
         if upstream is None:
@@ -247,6 +248,7 @@ class _OriginComparer:
         is_origin_active = self._now - origin.last_at < self._behind_seconds
         if not self._has_messages_to_copy(link, state, origin, upstream.lag, is_origin_active=is_origin_active):
             return False
+        # while the origin is being written, the newest messages are always on their way, so the tolerance is higher
         may_be_in_transit = is_origin_active and origin.last_at - state.last_at <= 3 * self._behind_seconds
         return not may_be_in_transit and not self._has_reason_to_be_behind(state, origin)
 
@@ -270,6 +272,7 @@ class _OriginComparer:
         if link.is_mirror:
             missing_sequences = origin.last_sequence - state.last_sequence
             is_behind = missing_sequences > 0
+            # ``deleted`` counts the gaps among the origin's sequences. If more are missing, not all of them are gaps
             is_missing_message_stored = missing_sequences > origin.deleted or origin.messages > state.messages
         else:
             is_behind = self._is_source_behind(link, state, origin, reported_lag=reported_lag)
@@ -281,7 +284,8 @@ class _OriginComparer:
     ) -> bool:
         """Tell whether the last message of a stream with sources is clearly older than that of an origin.
 
-        Such a stream has its own sequences, so only the times can be compared. It stamps a message when it arrives.
+        Such a stream has its own sequences, so only the times can be compared. It stamps a message when it arrives. It
+        is also behind if it has stored nothing since the origin was deleted and created again.
         """
         keeps_last_message = state.messages and not retention.removes_acknowledged(state.config)
         if state.last_sequence and not keeps_last_message:
@@ -358,6 +362,7 @@ class _OriginComparer:
             effect = "Its readers get them."
 
         origin_max_age = retention.limit(origin.config, "max_age")
+        # if the mirror keeps messages for longer than its origin, the additional ones are taken to have expired there
         have_expired = retention.limit(state.config, "max_age") > origin_max_age
         if have_expired:
             detail = f"They expired there after {duration(origin_max_age / timing.NANOSECONDS)}. {effect}"
@@ -379,8 +384,9 @@ class _OriginComparer:
     def _stalled_finding(self, link: OriginLink, state: StreamState, origin: StreamState) -> Finding:
         """Return the finding that a connected mirror or source stores nothing new.
 
-        A replicated stream should elect a new leader, which connects again. Otherwise a mirror must be created again,
-        and for a source only the log can help.
+        A source whose origin was deleted and created again gets a finding of its own. Otherwise, a replicated stream
+        should elect a new leader, which connects again. With one replica, a mirror must be created again, and for a
+        source only the log can help.
         """
         if not link.is_mirror and _is_idle_since_origin_was_recreated(state, origin):
             return self._recreated_source_finding(link, state, origin)

@@ -119,6 +119,12 @@ class _FaultFinder:
         max_idle_seconds: float,
         young_seconds: float,
     ) -> None:
+        """Prepare to judge the connections of mirrors and sources to their origins. ``servers`` are by node.
+
+        A connection is faulty if it is behind by more than ``max_lag`` messages, or had no contact for
+        ``max_idle_seconds``. It may still be connecting while its stream, leader or server, or any route, is younger
+        than ``young_seconds``.
+        """
         self._cluster = cluster
         self._servers = servers
         self._max_lag = max_lag
@@ -128,7 +134,12 @@ class _FaultFinder:
         self._has_new_route = _age_of_newest_route(cluster) < young_seconds
 
     def faults_by_origin(self, stream: Stream, state: StreamState, leader: Node) -> dict[str, _Fault]:
-        """Return, by the origin's name, each connection of a stream that has failed or has too much lag."""
+        """Return, by the origin's name, each connection of a stream that has failed or has too much lag.
+
+        ``state.upstreams`` has one connection for each stream that this one mirrors or sources. Lag is no fault while
+        the stream may still be connecting. It is compared with the earlier sample, to tell whether the stream is
+        catching up.
+        """
         if not state.upstreams:
             return {}
         may_be_connecting = self._may_be_connecting(state, leader)

@@ -192,9 +192,9 @@ def _chain_commands(commands: tuple[Command, ...]) -> tuple[str, ...]:
 def _introduction(part: _Part, previous: _Part | None, *, has_hosts: bool) -> str:
     """Return the sentence above a block of commands, such as "If that worked, on node2: HEADING. TASK".
 
-    A remedy is printed in parts, each with its hosts, headings, commands, and a task to do by hand. ``previous`` is
-    the part before this one. ``has_hosts`` means that the remedy has commands for nodes. ``escape_for_comment`` makes a
-    text safe to print.
+    A remedy is printed in parts. The sentence begins with how this ``part`` follows the ``previous`` one, and where it
+    runs. Then come its headings, the cautions about its commands, and its task to do by hand. ``has_hosts`` means that
+    some part of the remedy has commands for a node.
     """
     circumstances = [] if previous is None else [_transition_from(previous)]
     circumstances += _places_of(part, has_hosts=has_hosts)

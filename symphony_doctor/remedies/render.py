@@ -205,7 +205,8 @@ class _CommandBuilder:
         rendered: list[Command] = []
         for step in self._renderer.scalings.resolved(_without_refused_steps(steps)):
             self._is_relative = False
-            # all commands are built first, because that sets ``_is_relative``
+            # building a command sets ``_is_relative`` if it has a path in an unknown node directory. That flag is among
+            # the details of all commands of the step, so they are all built first
             bare_commands = list(self._commands(step))
             commands = [self._with_step_details(command, step) for command in bare_commands]
 
@@ -214,7 +215,7 @@ class _CommandBuilder:
                 # the command goes on the line of the previous one, and runs only if that succeeds
                 rendered[-1] = replace(rendered[-1], then=commands[0].arguments)
                 continue
-            # several programs of a host can have the same substitute for a pod, which is printed only once
+            # in Kubernetes, several host programs are replaced by the same `kubectl describe`, which is printed once
             repeats_previous = commands == rendered[-1:]
             is_repeated_substitute = repeats_previous and self._manager(step.node).program is ManagerKind.KUBERNETES
             if not is_repeated_substitute:
@@ -222,7 +223,12 @@ class _CommandBuilder:
         return (*rendered, *self._containers.finish())
 
     def _with_step_details(self, command: Command, step: AnyStep) -> Command:
-        """Return a command with the facts of the step that it belongs to: its node, its heading, its effect on data."""
+        """Return a command with the facts of its step: the node, the heading, and the effect on data.
+
+        The prediction of losses reads ``operation``, ``target``, ``discards`` and ``is_prepared``, which means that
+        earlier steps keep the data. ``is_here`` means that the command runs on the doctor's machine, as ``kubectl``
+        does. ``is_relative`` means that it has a path in the node's directory, whose location is unknown.
+        """
         node = step.node if step.node is not None else command.node
         if command.is_here:
             node = None  # it changes an object that several nodes share
@@ -339,7 +345,7 @@ class _CommandBuilder:
         if manual_pid is not None and stops_through_systemd:
             end_server = script_command("end_server", str(manual_pid))
             return Command(("sudo", *end_server.printed)), manager.control(action)
-        # this call also records the new state of any container, for the later steps
+        # called for every node, because it also records whether a container is stopped, which later steps need
         pod_commands = self._containers.control(step.node, action)
         if pod_commands is not None and manager.program is ManagerKind.KUBERNETES:
             return pod_commands
@@ -374,7 +380,7 @@ class _CommandBuilder:
         parent_exists = self._last_directory == (step.node, parent)
         self._last_directory = (step.node, parent)
         needless_commands = file_commands.make_directory(parent) if parent_exists else ()
-        # a backup path is beside its original
+        # a backup path is beside its original, and so on the same disk
         commands = file_commands.move(path, target, is_on_one_disk=isinstance(step.target, BackupLocation))
         needed_commands = [command for command in commands if command not in needless_commands]
         yield from self._change(step.node, needed_commands, path, target)
@@ -398,12 +404,14 @@ class _CommandBuilder:
         yield from self._containers.before_change(step.to, (target, copy.partial))
         paths_on_source_host = (path, target) if is_local else (path,)
         yield from self._containers.before_change(step.node, paths_on_source_host)
+        # the first commands copy to the temporary path ``copy.partial``, and the others move that copy into place
         for call in (*copy.stage, *copy.place):
             if is_by_ssh:
                 on_target = ("ssh", step.to, "sudo", *for_login_shell(call.command.printed))
             else:
                 on_target = self._as_root(step.to, call.command.printed, has_input=call.feed is not None)
-            # a feed runs on the source, and its output is piped to the command on the target
+            # a feed runs on the source, and its output is piped to the command on the target. The pipe needs
+            # pipefail, unless that command fails by itself on incomplete input
             if call.feed is not None:
                 on_source = self._as_root(step.node, call.feed.printed)
                 yield Command(on_source, pipe=on_target, checks_pipe=not call.notices_short_input)
@@ -413,7 +421,9 @@ class _CommandBuilder:
     def _plan_copy(self, step: CopyFiles, path: str, target: str, *, is_local: bool) -> CopyCommands:
         """Return the file commands that copy ``path`` to ``target``, and that keep a backup of what they replace.
 
-        A target that is a link or a mount point cannot be replaced, so its content is exchanged instead.
+        ``step.members`` are the entries to copy; if it is empty, the whole directory is copied. A target that is a link
+        or a mount point cannot be replaced as a whole, so its content is exchanged instead. ``kept`` is the path of the
+        backup.
         """
         backup_path = ""
         if file_commands.may_replace(step):
@@ -525,7 +535,8 @@ class _CommandBuilder:
         if has_ordinary_file:
             yield Command((EDITOR, *files), change=change)
         elif not is_plain_replacement(change):
-            # a plain replacement needs no instruction, because its command makes the change
+            # all files are in such objects. If one simple value replaces another, the command below does that without
+            # an editor, and needs no instruction
             yield Command((EDITOR, describe_keys(filter(None, origins))), change=change, is_here=True)
         yield from self._containers.editors(step.node, files, change)
 
@@ -555,7 +566,12 @@ class _CommandBuilder:
         yield self._inside(step.node, command, arguments) if runs_in_container else command
 
     def _substitute_for_pod(self, name: str | None, arguments: tuple[str, ...]) -> Command | None:
-        """Return the command that replaces one for a host if the node is in Kubernetes; ``None`` if it needs none."""
+        """Return the command to use on a node in Kubernetes in place of ``arguments``, which were written for a host.
+
+        A pod's image may lack the program. So the doctor runs on this machine, a change of owner runs as root with the
+        pod's volumes, and other programs get a substitute through ``kubectl``. Return ``None`` if the node is not in
+        Kubernetes, or if the command can run as it is.
+        """
         manager = self._manager(name)
         if manager.program is not ManagerKind.KUBERNETES:
             return None
@@ -571,7 +587,7 @@ class _CommandBuilder:
         pod = self._pod_with_volumes(name)
         if pod and changes_owner:
             return change_owner_as_root(pod, arguments[len(owner_script) :])
-        pod_name = manager.after[-1]
+        pod_name = manager.after[-1]  # the manager's commands end with the pod
         return substitute_for_pod(arguments, namespace, pod_name, reader=self._containers.inside(name, ()))
 
     def _pod_with_volumes(self, name: str | None) -> Pod | None:

@@ -47,6 +47,7 @@ def _custom_settings(config: StreamConfig) -> set[str] | None:
         return None
 
     settings = config.shown
+    # what `nats kv edit` writes in any case, as JSON text by the dotted path of the setting
     always_written = _OF_EVERY_BUCKET | {
         "subjects.0": f'"$KV.{bucket}.>"',
         "duplicate_window": str(min(retention.limit(config, "max_age"), _TWO_MINUTES)),
@@ -96,6 +97,9 @@ def edit_stream(
 
     For a bucket, `stream edit` asks a question, so `kv edit` is used wherever it keeps the other settings.
     ``bucket_option`` is the option's name in `kv edit` if that differs, or empty if `kv edit` lacks the option.
+
+    Old versions of ``nats`` silently reset the settings that they do not know. So the command can get a harmless option
+    that these versions reject, and then names the version that it needs.
     """
     can_use_kv_edit = bucket_option != ""
     further_options = _bucket_options(config, option) if can_use_kv_edit else None

@@ -236,9 +236,11 @@ class Prediction(WholeCopies):
     def affected(self, operation: Operation, names: Iterable[str]) -> tuple[StreamKey, ...]:
         """Return the streams that a step on some nodes affects, even if it loses no data.
 
-        A removal or a replacement affects all streams with a complete copy on these nodes. Any other step affects those
-        whose complete copies are all there. If the store of any node has vanished, it affects instead the streams that
-        have no quorum without these nodes.
+        A removal or a replacement affects all streams with a complete replica on these nodes. Any other step affects
+        the streams that have no complete replica elsewhere.
+
+        If the store of any node has vanished, the complete replicas are not reliably known. Any other step then affects
+        the streams that have no quorum without these nodes.
         """
         if operation in {Operation.REMOVE, Operation.REPLACE}:
             removed_peers = {self.peer(name) for name in names}
@@ -254,7 +256,11 @@ class Prediction(WholeCopies):
         return () if node is None else deleted_at_next_start(self._cluster, node, self.assignments)
 
     def _start_losses(self, name: str) -> Iterator[PredictedLoss]:
-        """Yield a loss for each danger of the next start of the named node, except second copies. See ``Danger``.
+        """Yield a loss for each danger of the next start of the named node, except second copies.
+
+        The dangers, in order: the node's own files, streams that are not assigned to it, a change of its store, a new
+        server name, a lost disk, a store or stream files that are gone while it runs, diverged replicas that could take
+        over, and settings with which it leaves the cluster.
 
         A loss that concerns the whole node lists no streams. If the whole store is gone, the streams whose files are
         missing are not reported separately.
@@ -525,7 +531,7 @@ class Prediction(WholeCopies):
         for name, meta in meta_state_by_node.items():
             if not isinstance(meta, Missing):
                 continue
-            if meta.is_absence:
+            if meta.is_absence:  # the store was read, and has no state of the meta group
                 empty_count += 1
             elif not self._reports_streams(name):
                 why_unread_by_node[name] = meta

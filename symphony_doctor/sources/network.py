@@ -160,7 +160,9 @@ class _Network:
     def begin(self, signers: Signers) -> None:
         """Start the queries to all known client, route, UI and WebSocket ports, without waiting for them.
 
-        If the files of some nodes may be missing, also search for those nodes. ``signers`` make the users for a login.
+        The cluster may have more nodes than those whose files were read. Without the system account, these are searched
+        at the addresses that the servers advertise in their greetings. ``signers`` are the seeds that sign users for a
+        login.
         """
         clients = unique(given_first(self._request.servers, client_addresses(self._files, self._address_map)))
         self._begin_client_greetings(clients)

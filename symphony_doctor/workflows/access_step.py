@@ -182,10 +182,12 @@ async def get_system_account(
         reason = plan.reason if is_alone else refusal_with_next_command(session, plan, missing_options)
         raise RepairRefused(reason)
 
+    # restarting the plan's node can lose the messages of streams in memory, which the user must confirm separately
     may_lose_data = not is_alone and _has_unconfirmed_loss(session, plan)
     if not dialogue.can_ask:
         missing_options += _options_instead_of_questions(session, plan, may_lose_data=may_lose_data)
     if is_alone and not _peers_share_system_account(session):
+        # the other nodes may have another system account, so the key is not pushed to them
         plan = replace(plan, spreads=False)
 
     _show_plan(session, (*plan.lines, next_work, *keys_lines(session, accounts)))
@@ -196,6 +198,7 @@ async def get_system_account(
         raise Declined("Nothing was changed")
     async with session.change() as change, adding_key(change, plan):
         dialogue.notify("The key stays, however the rest of the plan ends.\n")
+    # the user has confirmed ``next_work`` too, so the command's own plan does not ask again
     session.confirm_next_plan()
 
 

@@ -79,6 +79,7 @@ class NodeRemoval:
         A refusal is a result too, and a dry run ends after the plan. Raises ``UsageError`` for an unknown node, and
         ``NoEvidenceError`` without access to the cluster.
         """
+        # at a terminal, a person confirms the plan, so it may use temporary keys and pauses without their options
         propose_keys(self._session)
         await self._survey()
         state = self._state
@@ -104,7 +105,11 @@ class NodeRemoval:
         return await self._confirm_and_remove(removal, steps)
 
     async def _confirm_and_remove(self, removal: RemovalPlan, steps: Sequence[ChangeStep]) -> RemovalResult:
-        """Ask for confirmation, take the locks, and execute the steps. Return the result of the command."""
+        """Ask for confirmation, take the locks, and execute the steps. Return the result of the command.
+
+        The result has the advice on cleaning up only once the node has left the meta group. After a complete removal,
+        it also counts the streams that were compared with their earlier state.
+        """
         state = self._state
         try:
             question = self._confirm_losses(removal)
@@ -122,7 +127,11 @@ class NodeRemoval:
         return RemovalResult(self._name, RemovalStatus.REMOVED, removal, advice=tuple(state.advice), compared=compared)
 
     async def _remove(self, change: ConfirmedChange, steps: Sequence[ChangeStep]) -> tuple[str, ...]:
-        """Run the steps. Return the errors, or the remaining manual steps; nothing if the removal is complete."""
+        """Run the steps. Return the errors, or the steps left to the operator; nothing if the removal is complete.
+
+        After the steps, wait until the accounts that have gone missing during them are back. The removal's entry in the
+        journal stays unfinished while manual steps remain, so that a later call continues it.
+        """
         state = self._state
         missing_before = missing_accounts(self._session.report)
         try:
@@ -155,9 +164,11 @@ class NodeRemoval:
         return tuple(lines)
 
     async def _survey(self) -> None:
-        """Observe the cluster, get the system account, and load the progress of an earlier call.
+        """Observe the cluster, get the system account, and load the progress of an earlier call into ``_state``.
 
-        The directories of nodes that were removed earlier are excluded from then on.
+        Then note what the operator must clean up after the removal, and exclude the directories of nodes that were
+        removed earlier from all further reads. Raises ``NoEvidenceError`` if no node is up, and ``UsageError`` for an
+        unknown node, unless an earlier call has begun its removal.
         """
         cluster = await self._session.observe()
         name = self._name
@@ -175,13 +186,17 @@ class NodeRemoval:
         leaving_node = find_node(cluster, name, state.addresses)
         removed_nodes = former_nodes(cluster)
         if leaving_node in removed_nodes:
-            # the node has left already, but servers can still run with a route that their nats.config no longer has
+            # the node has left already, but servers can still run with a route that their nats.config no longer has.
+            # Such routes count as addresses of the node
             state.addresses.update(dropped_routes(cluster))
         state.advice = _cleanup_advice(cluster, leaving_node, name)
         await state.exclude_directories({node.directory for node in removed_nodes})
 
     async def _get_access(self) -> None:
-        """Get the system account, unless the removal is known to be impossible. Raises ``NoEvidenceError``."""
+        """Get access to the system account, which the removal needs to see all streams. Raises ``NoEvidenceError``.
+
+        That can take the restart of a node. So a removal that is already known to be impossible is refused first.
+        """
         session = self._session
         name = self._name
         # the doctor may restart a node that it controls to get the access, which is in vain if the removal must fail
@@ -281,6 +296,7 @@ class NodeRemoval:
         can_log_in_with_keys = partial(replace(access, makes_keys=True).can_log_in, cluster=cluster)
         keys_suffice = all(can_log_in_with_keys(account) for account in inaccessible_accounts)
         if keys_suffice and not any(self._stop_refusals(removal)):
+            # plan again as if the keys were permitted, so that the offer has all options which that plan needs
             plan_with_keys = plan_removal(cluster, self._name, can_log_in_with_keys, self._state.addresses)
             offered_plan = plan_with_keys if isinstance(plan_with_keys, RemovalPlan) else removal
             yield self._offer_for(offered_plan)

@@ -81,6 +81,7 @@ class Sampler(Struct, frozen=True):
         cluster = cluster_of(snapshot)
         first = JudgedSample(self._run_checks(self.checks, cluster), cluster, is_interrupted=is_interrupted)
         suspected = self._findings_to_confirm(first, codes, sample_seconds=taken_at - began)
+        # the checks that need two samples to decide, unless the snapshot has an earlier one already
         comparing_checks = unconfirmed_checks(first.outcomes) if snapshot.earlier is None else ()
         if is_interrupted or not request.is_live:
             return first
@@ -99,6 +100,7 @@ class Sampler(Struct, frozen=True):
         taken_at = now()
         second = replace(cluster_of(snapshot), earlier=cluster.earlier)
         both_samples = with_earlier(second, cluster)
+        # the comparing checks see both samples, and replace their first results. The repeated ones see only the second
         outcomes = _with_replaced(first.outcomes, self._run_checks(comparing_checks, both_samples))
         repeated_outcomes = self._run_checks(repeated_checks, second)
         if not refutes(repeated_outcomes, first.outcomes, suspected):

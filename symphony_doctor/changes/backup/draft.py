@@ -119,10 +119,11 @@ async def _add_missing_keys(
 
 
 def _is_exact(draft: Draft, before: StreamInfo, after: StreamInfo) -> bool:
-    """Tell whether the counts ``before`` and ``after`` a snapshot prove that it needs no correction.
+    """Tell whether a stream's counts ``before`` and ``after`` its snapshot prove that this needs no correction.
 
-    An aborted snapshot (an empty draft) always needs one, as does a stream that has removed messages meanwhile. Mere
-    additions matter only in a bucket.
+    An aborted snapshot (an empty ``draft``) always needs one, as does a stream that has removed messages meanwhile. If
+    messages were only added, just a bucket can need one: if an object may have been in the middle of its upload, or if
+    the tar file may contain deleted messages.
     """
     if draft.is_empty or _has_removed(before.state, after.state):
         return False

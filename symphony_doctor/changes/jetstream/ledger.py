@@ -112,7 +112,9 @@ async def read_reached_limits(
 ) -> tuple[str, ...]:
     """Return the storage limits that the account or a server has reached. Raises ``RepairFailed``.
 
-    With ``has_changed``, an account with limits is queried again after the new usage has reached all servers.
+    ``servers`` is the access through the system account; without it, only the account's limits are known.
+    ``has_changed`` means that the usage has just changed. Servers learn each other's usage with a delay, so an account
+    with limits is then queried again after a pause.
     """
     info = await account.read(ACCOUNT_INFO, dict[str, Any])
     if has_changed and has_limits(info):

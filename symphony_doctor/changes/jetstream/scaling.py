@@ -128,6 +128,7 @@ async def scale(
     if adds_replicas and not is_continuation:
         _check_scaling_up(stream, config, info)
     await _check_scaling_down(account, info, first_down_to or replicas, may_skip_sourced=may_skip_sourced)
+    # the ``ScalingNote`` for this call: its target, and what must be restored at the end
     mark = _new_mark(info, replicas, earlier_mark, adds_replicas=adds_replicas)
     await _resize(account, info, mark, first_down_to)
 
@@ -234,13 +235,15 @@ class _ReplicaUpdates(Struct):
 
 
 async def _resize(account: JetStreamClient, info: StreamInfo, mark: ScalingNote, first_down_to: int | None) -> None:
-    """Bring a stream to the replica count in ``mark``. If ``first_down_to`` is set, scale down to that count first.
+    """Bring a stream to the count ``mark.replicas``. If ``first_down_to`` is set, scale down to that count first.
 
-    Usually that is one update. Some streams and server versions need intermediate counts, pinned consumers, or
-    further work afterwards. Then each update stores ``mark`` in the stream's metadata, and the last step removes it.
+    Usually that is one update. Some streams and server versions need more: consumers are limited to one replica until
+    their stream has been scaled, or the stream grows in stages so that its empty replicas are never a majority. Then
+    each update stores ``mark``, the note of the target, in the stream's metadata, so that an interrupted scaling can
+    continue.
 
-    The mark notes the target, so that an interrupted scaling can be continued. A pinned consumer is kept at one replica
-    until its stream has been scaled. Intermediate counts keep empty replicas from being a majority.
+    After the updates, the consumers that were scaled down with the stream get their former counts back. The last step
+    removes the note.
     """
     stream = info.name
     target_count = mark.replicas
@@ -263,7 +266,7 @@ async def _resize(account: JetStreamClient, info: StreamInfo, mark: ScalingNote,
     for consumer in former_consumers:
         if _must_regain_replicas(consumer.config, lowest_count=first_down_to or 1, final_count=target_count):
             await account.update_consumer(stream, consumer.config)
-    # the updates can have found further consumers to pin, so use their value
+    # the updates can have found further consumers to limit, so their ``needs_mark`` is the current one
     if updates.needs_mark:
         await _finish_scaling(account, stream, has_origins=has_origins)
 
@@ -292,10 +295,10 @@ def _first_counts(first_down_to: int | None, *, pins_consumers: bool) -> list[in
 async def _step_through(updates: _ReplicaUpdates, counts: Iterable[int], intermediate_counts: Container[int]) -> None:
     """Give a stream each replica count in turn, and wait for its replicas each time.
 
-    If an update is definitely refused, the mark and the temporary settings are removed before the error is raised.
+    After each of the ``intermediate_counts``, which are only stages on the way, the consumers must be current too.
 
-    The mark is the note of an unfinished scaling in the stream's metadata. After each of the ``intermediate_counts``,
-    the consumers must be current too.
+    If an update is definitely refused, the scaling is ended before the error is raised: the ``ScalingNote`` is removed
+    from the stream's metadata, and the temporary settings are restored.
     """
     for count in counts:
         is_intermediate = count in intermediate_counts
@@ -305,7 +308,7 @@ async def _step_through(updates: _ReplicaUpdates, counts: Iterable[int], interme
             lacks_tier = isinstance(error, RequestFailed) and error.code == Code.NO_TIER
             if is_intermediate and lacks_tier:
                 continue  # an account with tiers may have no limits for this count, but for the next
-            # an update without a response may still take effect, so its mark must stay
+            # an update without a response may still take effect, so the note must stay for a later call
             if not isinstance(error, RequestUncertain):
                 await _finish_scaling(updates.account, updates.info.name)
             raise
@@ -365,9 +368,11 @@ async def check_sources_idle(account: JetStreamClient, info: StreamInfo) -> None
 async def _consumers_to_limit(account: JetStreamClient, info: StreamInfo, mark: ScalingNote) -> list[ConsumerInfo]:
     """Return the consumers that must be configured to keep one replica while their stream is scaled up.
 
-    On some versions, the new and empty replicas of a consumer could otherwise elect one of themselves. That concerns
-    the consumers that inherit their replica count, except on a work queue. A consumer without a name takes no
-    update: it is omitted, or causes ``RepairRefused`` if the stream has interest retention.
+    On some versions, the new and empty replicas of a consumer could otherwise elect one of themselves, and the consumer
+    would lose its position. That concerns the consumers that inherit their replica count, except on a work queue.
+
+    A consumer without a name cannot be updated, so it is omitted. If the stream has interest retention, such a consumer
+    causes ``RepairRefused`` instead. ``mark`` describes the planned scaling.
     """
     stream = info.name
     if not scales_consumers_separately(info.version) or info.config.get("retention") == "workqueue":
@@ -385,9 +390,9 @@ async def _consumers_to_limit(account: JetStreamClient, info: StreamInfo, mark: 
 async def _scale_consumers(account: JetStreamClient, info: StreamInfo, mark: ScalingNote) -> None:
     """Give the consumers of a scaled stream their replicas.
 
-    A pinned consumer was set to one replica for the time of the scaling. It inherits the stream's count again. If
-    the stream gets interest retention back afterwards, the consumers with a count of their own get the stream's
-    count too: with that retention, a replica that lacks a consumer would drop messages.
+    A consumer that the doctor has limited to one replica during the scaling inherits the stream's count again. If the
+    stream gets interest retention back afterwards, the consumers with a count of their own get the stream's count too:
+    with that retention, a replica that lacks a consumer would drop messages.
     """
     stream = info.name
     replicas = info.replicas
@@ -429,11 +434,14 @@ def new_mark(info: StreamInfo) -> ScalingNote:
 
 @asynccontextmanager
 async def raising_consumers(account: JetStreamClient, info: StreamInfo, names: Iterable[str]) -> AsyncIterator[None]:
-    """Surround a block that gives the consumers ``names`` the replica count of their stream.
+    """Surround a block that gives the consumers ``names`` their stream's replica count, then correct their peers.
 
-    On some versions, a third replica lacks itself among its peers until the next update, so each consumer is updated
-    again afterwards. Until then the stream has a ``ScalingNote`` in its metadata, so that ``scale`` does it after an
-    interruption.
+    On some versions, a replica that joins two existing ones gets a list of peers in which it is missing itself. The
+    next update of the consumer corrects that, so each consumer is updated again after the block. Other versions need
+    nothing.
+
+    Meanwhile the stream has a ``ScalingNote`` in its metadata, so that ``scale`` sends these updates after an
+    interruption. A note that was there before is left in place.
     """
     stream = info.name
     if not _needs_second_update(account, info, had=2, wanted=info.replicas):
@@ -549,17 +557,17 @@ def _count_origins_in_contact(info: StreamInfo, within_seconds: float) -> int:
 async def _finish_consumers(account: JetStreamClient, info: StreamInfo, mark: ScalingNote) -> None:
     """Complete the consumers of a stream that was scaled, as far as the server version needs that.
 
-    Pinned consumers get their replicas. When those are current, each replicated consumer is updated once more, so
-    that all its replicas learn their peers.
+    First the consumers that were limited to one replica during the scaling get their replicas. When those are current,
+    each replicated consumer is updated once more, so that all its replicas learn their peers.
     """
-    # these versions keep ("pin") each consumer at one replica while its stream is scaled up
-    may_have_pinned_consumers = scales_consumers_separately(info.version)
+    # on these versions, the doctor keeps consumers at one replica while their stream is scaled up
+    may_have_limited_consumers = scales_consumers_separately(info.version)
     # on some versions, a replica that joins a group of two or more gets an outdated list of peers
     needs_peer_correction = _needs_second_update(account, info, had=2, wanted=info.replicas)
-    if may_have_pinned_consumers:
+    if may_have_limited_consumers:
         await _scale_consumers(account, info, mark)
     # `is_held`: the stream returns to interest retention, where a replica that lacks a consumer would drop messages
-    if may_have_pinned_consumers or needs_peer_correction or mark.is_held:
+    if may_have_limited_consumers or needs_peer_correction or mark.is_held:
         await settle_consumers(account, info)
     if needs_peer_correction:
         replicated = [consumer.name for consumer in await account.consumers(info.name) if consumer.members > 1]
@@ -567,26 +575,25 @@ async def _finish_consumers(account: JetStreamClient, info: StreamInfo, mark: Sc
 
 
 async def _finish_scaling(account: JetStreamClient, stream: str, *, has_origins: bool = False) -> None:
-    """End a scaling: complete the consumers, remove the ``ScalingNote`` from the metadata, and restore the retention.
+    """End the scaling of a stream, and undo what was changed only for its duration.
 
-    If the stream ``has_origins``, it must have contact with them first. A stream without a mark needs only that.
-
-    The mark is the note of an unfinished scaling in the stream's metadata. Origins are the streams that it mirrors or
-    sources.
+    First give the consumers their replicas. Then, if the stream ``has_origins`` (streams that it mirrors or sources),
+    wait until it has contact with them. Last, remove the ``ScalingNote`` from its metadata, which also restores its
+    retention. If the stream has no such note, only the contact is awaited.
     """
     info = await account.stream(stream)
-    mark = scaling_note_of(info.config)
-    if mark is not None:
-        await _finish_consumers(account, info, mark)
+    scaling_note = scaling_note_of(info.config)
+    if scaling_note is not None:
+        await _finish_consumers(account, info, scaling_note)
     if has_origins:
         # the number of origins that the stream reached before the scaling
-        former_contacts = mark.upstreams if mark else 0
+        former_contacts = scaling_note.upstreams if scaling_note else 0
         await _restore_contact_with_origins(account, stream, former_contacts)
-    if mark is not None:
+    if scaling_note is not None:
         # read again, because an update replaces the whole configuration
         info = await account.stream(stream)
         await account.update_stream(without_scaling_note(info.config))
         # the stream had limits retention during the scaling, and the update has restored interest retention. Wait until
         # all replicas are current again
-        if mark.is_held:
+        if scaling_note.is_held:
             await settle(account, info, info.members, is_fresh=False)

@@ -38,7 +38,11 @@ class Replacement(Struct, frozen=True):
 
 
 def state_from_files(cluster: Cluster, greeting: Greeting) -> ServerState:
-    """Return the primary's state in the meta group, from its disk. With a quorum, the primary counts as the leader.
+    """Return the primary's state in the meta group without the system account: from its store and its ``greeting``.
+
+    The primary is the existing node whose cluster the new nodes join. The real meta leader is unknown without the
+    system account. So the primary is named as the leader if most peers run, and an empty leader means that there is no
+    quorum.
 
     Raises ``UsageError`` if the primary is not in a cluster, or if its peers cannot be read.
     """
@@ -206,10 +210,11 @@ def _former_hosts(nodes: Sequence[PlannedNode]) -> tuple[str, ...]:
 def require_quorum_nodes(
     primary: str, cluster: Cluster, count: int, replaced: Sequence[str], torn: Collection[str]
 ) -> None:
-    """Raise ``UsageError`` unless the primary is the last node of its cluster, and each other peer is replaced.
+    """Raise ``UsageError`` unless a join can restore the lost quorum from the store of the ``primary`` alone.
 
-    ``replaced`` must name exactly the other peers, and ``count`` new nodes must be as many. A peer that is up can have
-    newer data, so it prevents the join. Only the ``torn`` servers may be up, because they have no Raft state.
+    No other peer may be up, because it could have newer data. The exception are the ``torn`` servers, whose stores have
+    no Raft state. ``replaced`` must name exactly the other peers, and ``count``, the number of new nodes, must equal
+    theirs.
     """
     other_peers = stored_peers(cluster) - {peer_id(primary)}
     name_by_peer = {peer: name_of(cluster, peer) for peer in other_peers}

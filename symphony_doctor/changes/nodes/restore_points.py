@@ -153,9 +153,9 @@ async def uncompared_points(shell: NodeShell, store: str) -> list[str]:
 async def keep(shell: NodeShell, store: str, point: str, streams: Mapping[StreamKey, StreamFiles]) -> None:
     """Copy streams from the ``store`` of a stopped node to a new restore point at ``point``. Raises ``NodeFailed``.
 
-    The point gets its name only after the copy was compared. The live directories of the streams and of their
-    persistent
-    consumers get an empty marker file, whose absence later shows that the server has deleted them.
+    A script on the node makes the copy, compares it with the store, and only then gives it the name ``point``. It also
+    puts an empty marker file into the store's directory of each stream and of each persistent consumer. If a marker is
+    gone later, the server has deleted that directory, even if it has created it again.
     """
     marker_name = marker_file_name(point)
     # the script reads one instruction on each line; "witness" makes it create a marker file

@@ -267,8 +267,9 @@ class ChangeSession:
     ) -> bool:
         """Diagnose repeatedly until ``is_reached`` accepts a report, at most for ``seconds``. Return true if it does.
 
-        After a timeout, one more diagnosis decides, which ignores transient findings. With 0 ``seconds`` it is
-        omitted.
+        After a timeout, one more diagnosis decides, which ignores transient findings. If ``seconds`` is 0, only one
+        ordinary diagnosis runs.
+
         ``checks`` replace those of the session. With ``awaits_start``, raise ``NodeFailed`` as soon as a started
         process has exited. ``goal`` follows the word "waiting" on the screen.
         """
@@ -284,7 +285,7 @@ class ChangeSession:
                 # pause longer after an expensive diagnosis, to limit the use of the CPU
                 attempt.every = pause_after(cpu_seconds, _RETRY_PAUSE_SECONDS)
         if seconds > 0:
-            # any `wait`, even 0, counts only the findings that last
+            # a diagnosis with any value of `wait`, even 0, reports only persistent findings
             report, _ = await self.diagnose(checks, wait=0.0)
             return is_reached(report)
         return False
@@ -309,6 +310,7 @@ class ChangeSession:
                 cluster = self.remember(with_earlier(current, earlier))
                 gate = Gate(cluster)
             waited_seconds = attempt.waited
+            # how long the present refusals are worth waiting for
             useful_seconds = seconds_to_wait(
                 gate, names, operation, accepted_risks, self._nodes_that_reported, self.elections
             )
@@ -320,14 +322,17 @@ class ChangeSession:
     async def change(
         self, question: str = APPLY, *, nodes: Collection[NodeShell | Path] | None = None, is_exclusive: bool = True
     ) -> AsyncIterator[ConfirmedChange]:
-        """Confirm the plan that was made from ``cluster``, lock, and diagnose again. One block may be inside another.
+        """Get a plan confirmed, take the locks, and provide the ``ConfirmedChange`` through which the block acts.
 
-        The ``question`` is empty if the command has its confirmation already. ``nodes`` must be locked, by default
-        those that are up; all others are locked if they can be. A change that is not exclusive locks only the journal.
-        Raises ``Declined``, ``LockedError`` or ``ClusterChanged``.
+        The user is asked ``question``, unless it is empty or the plan is confirmed already. ``nodes`` must be locked,
+        by default those that are up; all others are locked if they can be. Without ``is_exclusive``, no node is locked
+        by default, only the journal.
 
-        Under the locks, also remove the temporary signing keys that interrupted commands have left. At the end, compare
-        the restore points of risky starts, and raise ``NotDoneError`` if a server has deleted data.
+        Under the locks, check that the nodes which were up when the plan was made still are, and remove the temporary
+        signing keys that interrupted commands have left. After the block, compare the restore points of risky starts
+        with the stores, and raise ``NotDoneError`` if a server has deleted data.
+
+        Such blocks may be nested. Also raises ``Declined``, ``LockedError`` or ``ClusterChanged``.
         """
         must_ask = bool(question) and not self.is_confirmed
         if must_ask and not self.dialogue.agrees(question):
@@ -345,6 +350,7 @@ class ChangeSession:
                 await self._require_nodes_still_up(planned_cluster)
                 if await self._remove_left_keys():
                     await self._refresh()
+            # from here on, an error must not claim that nothing was changed
             self.locks.has_changed = True
             change = ConfirmedChange(self)
             async with change.start_protection.comparing_at_end():
@@ -377,7 +383,7 @@ class ChangeSession:
         accounts = {account for account, _ in self.keys.leftovers(self.cluster)}
         if not accounts or self.options.dry_run:
             return False
-        # without the access, the removal only prints a warning
+        # if the doctor cannot edit the accounts, the removal only prints a warning, and so needs no question
         has_agreed = self.dialogue.yes or self.is_confirmed
         needs_answer = not has_agreed and self.access.can_edit_accounts(self.cluster)
         if needs_answer:
@@ -499,9 +505,12 @@ class ConfirmedChange:
     async def start(self, node: NodeShell, accepted_risks: AcceptedRisks, *, is_changed: bool = False) -> None:
         """Read the cluster again, and start a node if the gate finds that safe now. Raises ``GateRefused``.
 
-        First copy the streams that the server could delete to a restore point. If they need one while an earlier server
-        keeps running, only warn. ``accepted_risks`` has the risks that the user has accepted. With ``is_changed``, the
-        command has changed the node's store or name.
+        The gate is not asked during a planned outage. But no ``accepted_risks`` override an absolute refusal, or an
+        unfinished copy of the store.
+
+        Before the start, copy the streams that the server could delete to a restore point. If they need one while an
+        earlier server process still runs, wait for its end; if it does not end, warn and do not start. ``is_changed``
+        means that the command has changed the node's store or name.
         """
         cluster = await self.session.observe()
         observed = node_at(cluster, node)
@@ -616,15 +625,19 @@ class ConfirmedChange:
     ) -> None:
         """Start or restart a node's service, and record the attempt. Raises ``NodeFailed`` with the last log lines.
 
-        If a server runs outside of the service, only warn: two servers must never share a store.
+        If a server runs outside of the service, only warn and do not start: two servers must never share a store.
 
-        If ``key_starts`` has a context for the node, run the command inside that context, once. The context adds a
-        signing key to the system account's JWT, which the server reads when it starts.
+        The start is recorded in ``launches`` as failed or as in progress, so that later waits notice if the process
+        exits.
+
+        ``key_starts`` can have a context manager for the node, which adds a signing key to the system account's JWT.
+        The command then runs inside that context, because the server reads the JWT when it starts.
         """
         launches = self.session.launches
         directory = node.place.place
         # look for a process again, because the copy to a restore point can have taken hours
         if operation is Operation.START and await sign_of_life(node, resources):
+            # a live server is outside of the service if stopping the service did not end it, or the unit has no process
             has_outlived_stop = directory in launches.unstopped
             if has_outlived_stop or has_no_process(await unit_state(node)):
                 self.session.dialogue.warn(f"{node.name}: not started, because a server runs outside of its service")

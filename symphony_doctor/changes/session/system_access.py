@@ -98,6 +98,7 @@ def lacks_system_account(cluster: Cluster, access: RepairAccess) -> bool:
     token = newest_token(account, cluster)
     if not access.has_key(account, cluster):
         return True
+    # the doctor derives its key from a salt that it records in the JWT, so a salt shows that it has added the key
     has_doctor_key = token is not None and bool(token.key_salt)
     if account in access.given or not has_doctor_key:
         return False  # the login does not depend on a key that the doctor has added
@@ -321,6 +322,7 @@ def _refusal_advice(
     for name, candidate in candidates.items():
         would_lose_data = not candidate.why_unsuitable and gate.stopping((name,)).lost
         if would_lose_data:
+            # `--system-key` lets that restart, with its confirmed loss, add the key too
             return f"Let the owners scale that data to 3 replicas, or give it up with `restart {name} --system-key`"
     return "Repair that first"
 
@@ -396,7 +398,8 @@ async def adding_key(change: ConfirmedChange, plan: KeyPlan) -> AsyncIterator[No
 async def _restart_for_key(change: ConfirmedChange, plan: KeyPlan) -> None:
     """Restart the plan's node so that it loads the system account's new signing key, and wait until it has recovered.
 
-    Raises ``ClusterChanged`` if a new diagnosis shows that the node cannot be used for this any more.
+    First diagnose again, and raise ``ClusterChanged`` if the node cannot be used for this any more. A node that is down
+    is only started. With ``plan.pauses``, the user has accepted that the restart costs a quorum for a moment.
     """
     session = change.session
     name = plan.node
@@ -415,6 +418,8 @@ async def _restart_for_key(change: ConfirmedChange, plan: KeyPlan) -> None:
     async with session.locks.held(others=[shells[name]]):
         diagnosis_before = await restarter.control(shells[name], operation)
         former_server_id = server_id(cluster, name)
+        # the server with the former ID must have ended. With ``is_repair``, the replicas of a node that was unhealthy
+        # before are not awaited
         await restarter.recover(
             name, diagnosis_before, is_up_enough=is_up_enough, former=former_server_id, is_repair=True
         )
@@ -450,11 +455,11 @@ class KeyAddition:
     async def begin(self) -> None:
         """Begin to add the doctor's signing key to the system account.
 
-        If a server accepts the key already, as after an interrupt, push the JWT from there to all servers.
-        Otherwise, or if the
-        push fails, schedule the key for the next start of the plan's node. A plan without a node relies on the push,
-        so it
-        raises ``ClusterChanged`` if no server accepts the key; ``finish`` retries a failed push.
+        If a server accepts the key already, as after an interrupt, push the JWT from there to all servers. Otherwise,
+        or if the push fails, register the key in ``key_starts``, so that the next start of the plan's node loads it.
+
+        A plan without a node can only push. It raises ``ClusterChanged`` if no server accepts the key, and leaves a
+        failed push for ``finish`` to retry.
         """
         async with self._reporting_failure():
             node = self._session.cluster.node(self._plan.node)
@@ -470,6 +475,7 @@ class KeyAddition:
                 with suppress(RepairFailed):
                     is_pushed = await self._push_when_accepted(seconds=0.0)
                     if is_pushed:
+                        # with the new login, the session can read the servers' reports
                         await self._session.diagnose()
                         return
             if self._plan.node:

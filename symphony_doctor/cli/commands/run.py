@@ -441,7 +441,11 @@ class _Diagnosis(Struct, frozen=True):
         return self.reporting.finish(report, self.secrets)
 
     def watch(self, watching: WatchOptions) -> None:
-        """Diagnose the cluster until the user interrupts it."""
+        """Diagnose the cluster again and again until the user interrupts it.
+
+        With ``--output``, each report is written to that file. With ``--capture``, bundles are saved too, and ``keep``
+        limits their number.
+        """
         save = partial(self.reporting.write, secrets=self.secrets) if self.reporting.output else None
         keep = watching.keep or _DEFAULT_KEPT_BUNDLES
         capture = _capture_callback(watching.capture, keep, self.request, self.secrets)

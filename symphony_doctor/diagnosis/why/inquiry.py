@@ -129,6 +129,7 @@ class RequestInquiry:
             publish_permissions.append(subject)
         clients_by_node = await self._log_in_as_user(account, given, publish_permissions)
         user_client = _first_client(clients_by_node)
+        # without a meta leader, requests to the JetStream API would only time out
         if user_client and self._may_have_meta_leader():
             live.usage = await _read_usage(user_client)
             await send_reads(user_client, complaint, self._cluster, live)

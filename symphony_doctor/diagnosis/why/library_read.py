@@ -96,10 +96,11 @@ def _mapped_patterns(live: LiveEvidence, account: str) -> set[str]:
 
 
 def _reaches_only_read_api(complaint: Complaint, cluster: Cluster, live: LiveEvidence) -> bool:
-    """Tell whether a request on the complaint's subject, whose path ends at a read, goes nowhere else.
+    """Tell whether the doctor can repeat the complaint's request without any effect, given that its last hop is a read.
 
-    In the client's own account, the subject can have any prefix before an import, but no stream may store it. In each
-    further account, it must be a read. No account may be reached under two subjects.
+    A hop is an account that the request reaches, with the subject that it has there. In the client's own account, that
+    subject can have the prefix of an import, but no stream may store it. In each further account, it must be a read of
+    the JetStream API. No account may be reached under two subjects.
     """
     *earlier_hops, _ = live.hops
     if not all(is_read_api(hop.subject) or hop.account == complaint.account for hop in earlier_hops):

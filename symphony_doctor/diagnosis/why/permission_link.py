@@ -57,9 +57,11 @@ class _NeededPermission(Struct, frozen=True):
 
 
 def permission_link(context: RequestContext) -> Iterator[Note]:
-    """Yield the permission violations in the client's error and in the logs, then judge the user's permissions.
+    """Yield the notes on the step of a request at which a server checks the user's permissions.
 
-    The permissions can be judged only if ``--as`` gives the user, and a server has reported them.
+    First come the violations in the client's error and in the logs. Then the permissions that the request needs are
+    compared with those of the user, which is possible only if ``--as`` gives the user and a server has reported them.
+    For a restricted user, the last notes name the logs that could not be read.
     """
     permissions = context.live.permissions
     user = context.live.user
@@ -366,7 +368,8 @@ def _needed_permissions(context: RequestContext, permissions: Permissions) -> It
     """Yield the permissions that the request may need: for its subject, its reply, and the JetStream API.
 
     If the complaint has no subject, that of its key or a sample subject of its stream stands in. Such a subject is
-    never certain to be needed. The user's ``permissions`` give hints on whether it subscribes, and on its inbox.
+    never certain to be needed (``is_sure``). The subjects to which the user's ``permissions`` allow subscriptions
+    suggest whether the client subscribes or publishes, and whether it uses a custom inbox.
     """
     complaint = context.complaint
     subject = _requested_subject(context)
@@ -416,7 +419,8 @@ def _requested_subject(context: RequestContext) -> str:
 def _jetstream_permissions(context: RequestContext) -> Iterator[_NeededPermission]:
     """Yield the permissions that a library may need to open the bucket, get the key, or use the consumer.
 
-    The client of a push consumer subscribes to the consumer's deliver subject, and sends no pulls.
+    The client of a push consumer subscribes to the consumer's deliver subject, and sends no pulls. If the complaint
+    names nothing but a stream, the client is assumed to read its info. None of the permissions is certain to be needed.
     """
     complaint = context.complaint
     is_push_consumer = False

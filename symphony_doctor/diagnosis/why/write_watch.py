@@ -56,7 +56,12 @@ class WriteWatch:
     """Samples the writes of a complaint's subject, key or stream. The results are added to ``listened``."""
 
     def __init__(self, client: Client, complaint: Complaint, listened: Listened, *, imports_pulls: bool) -> None:
-        """Prepare to watch. ``imports_pulls`` means that the account may pull from consumers of other accounts."""
+        """Prepare to watch the writes to the complaint's stream, and to record them in ``listened``.
+
+        ``imports_pulls`` means that the account may pull from consumers of other accounts. That counts like a consumer
+        of its own, and rules out watching the inboxes: a pull consumer serves a pull as long as its inbox has any
+        subscriber.
+        """
         self._client = client
         self._complaint = complaint
         self._listened = listened
@@ -112,8 +117,10 @@ class WriteWatch:
     async def _renew_subscriptions(self) -> bool:
         """Subscribe to exactly those subjects that can be watched without an effect on clients.
 
-        The stream's subjects are safe while its leader responds. The inboxes, which get the responses, are safe only
-        while the account has no consumer. Return false if the leader does not respond, or no subject may be watched.
+        A further subscriber would turn "no responders" into a timeout, so the stream's subjects are safe only while its
+        leader responds. It would also keep the pulls of clients alive, so the inboxes, which get the responses, are
+        safe only while the account has no consumer. Return false if the leader does not respond, or no subject may be
+        watched.
         """
         if self._may_have_consumers:
             await self._leave_inboxes()  # at once, because the next request can take a while
@@ -121,6 +128,7 @@ class WriteWatch:
         info = await self._ask(f"$JS.API.STREAM.INFO.{self._complaint.stream}", Replicated)
         if info is None or not self._is_from_leader(info):
             self._listened.writes_lacking = Missing.of(Reason.REQUEST_TIMED_OUT, "the leader of the stream")
+            # the doctor's own failed request may count among the account's API errors
             self._listened.has_own_errors = True
             return False
         subjects = [subject for subject in self._subjects(info) if self._client.permissions.subscribe.permits(subject)]

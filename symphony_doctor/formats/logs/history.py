@@ -99,11 +99,11 @@ class HistoryBuilder:
         self._complete_since: float | None = None
 
     def add(self, fact: HistoryFact, logged_at: float, since: float | None = None) -> None:
-        """Add the fact that the next line states. If an equal line came shortly before, extend its run instead.
+        """Add the fact that the next line of a log states, such as a start or an election, to the history.
 
-        A run is one entry of the history, for equal lines in close succession; only some kinds form longer runs.
-        With ``since``, a new run starts then instead of at ``logged_at``. The number of runs of each kind is
-        bounded.
+        An entry of the history is a run: equal lines in close succession, with their count. Only the kinds in
+        ``_SAME_RUN_SECONDS`` extend a run; any other line is a run of its own. With ``since``, a new run starts at that
+        time instead of at ``logged_at``. If a kind has too many runs, the oldest is dropped.
         """
         kind = fact.kind
         runs = self._runs_by_kind.setdefault(kind, deque())

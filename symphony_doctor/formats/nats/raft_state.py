@@ -347,9 +347,10 @@ def _assignment(stream: _Stream, read_config: ReadConfig | None) -> Assignment:
         is_mirror=config.mirror is not None,
         config=read_config(bytes(stream.stream), config.name, account) if read_config is not None else None,
         raft_group=group.name,
-        # those that lose their quorum if one peer fails
+        # the consumers with so few replicas that they lose their quorum if one peer fails
         narrow_consumers=tuple(_narrow_consumers(consumers)),
         cluster=intern(group.cluster),
+        # needed only to examine the streams with one replica, which are also recognised by this value
         created_at=_unix_seconds(stream.created) if len(peers) == 1 else 0.0,
     )
 

@@ -149,6 +149,7 @@ def _join_spans(text: str, candidates: list[SecretSpan], masks: list[tuple[int, 
     spans: list[SecretSpan] = []
     for span in candidates:
         previous = spans[-1] if spans else None
+        # a seed can end in PWD by chance. The text after `S...PWD=` then only looks like a password
         if previous and _follows_seed_as_value(text, previous, span):
             continue
         if previous and span.start < previous.end:

@@ -160,7 +160,10 @@ async def route_partition(lab: LabServers, name: str, *, peer: str | None = None
 
 
 async def wait_until_cut(lab: LabServers, first: str, second: str) -> None:
-    """Wait until two nodes have routes to all others and none to each other, and the cluster has settled."""
+    """Wait until two nodes have routes to all others and none to each other, and the cluster has settled.
+
+    Settled means that all nodes agree on their leaders, and that the mirrors have contact with their origins again.
+    """
     other_nodes = common.others(lab, first, second)
     count = len(common.names(lab))
 
@@ -174,5 +177,7 @@ async def wait_until_cut(lab: LabServers, first: str, second: str) -> None:
 
     async with lab.system_client(other_nodes[0]) as system:
         await control.until(complaint, within=30)
+    # queries should go through a node that still reaches both ends, so such a node is named first
     await sample_data.wait_settled(lab, (other_nodes[0], first, second, *other_nodes[1:]))
+    # mirrors that have lost their origin would take up to 40 s to reconnect by themselves, so they are created again
     await mirrors.reconnect(lab, other_nodes[0])

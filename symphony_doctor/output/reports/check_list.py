@@ -57,7 +57,7 @@ def _facts(check: Check) -> list[tuple[str, str]]:
         )
     if check.explained_by:
         facts.append(("Explained by", because_text(check.explained_by)))
-    # the fault can pass by itself
+    # a transient fault can pass by itself, which the line "Passes" explains
     if check.transient:
         facts.append(("Passes", TRANSIENT))
     facts.append(("Origin", one_line(check.origin) or "unknown"))

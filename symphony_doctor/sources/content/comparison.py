@@ -98,13 +98,19 @@ class ContentComparison:
         intact: set[tuple[int, int]],
         doubted: Collection[int] = (),
     ) -> None:
-        """Start before the first message, without any suspect."""
+        """Prepare one pass over the replicas of a stream, each of which one of the ``readers`` reads.
+
+        A suspect is a message in which the replicas differ. ``effort`` limits the reading and the checksums. A second
+        pass gets two results of the first: ``intact`` has the number and the hash of each block whose checksums
+        matched, and ``doubted`` the numbers of the blocks whose checksums must be computed in any case.
+        """
         self.readers = readers
         self.descriptions: dict[bytes, bytes] = {}
         """the subject of an object's description, by the subject of its suspect chunks"""
         self.doubted: set[int] = set()
         """the numbers of the blocks that had damage or a suspect"""
         self.is_complete = True
+        """false if there were too many suspects to track them all"""
         self._config = readers[0].replica.config
         self._retention = RemovalRules.of(self._config)
         self._effort = effort
@@ -113,12 +119,15 @@ class ContentComparison:
         self._suspects: dict[int, SuspectMessage] = {}
         self._suspects_by_subject: dict[bytes, list[SuspectMessage]] = {}
         self._tombstones_ahead: set[int] = set()
+        """the sequences that are marked as deleted, and that the comparison has not reached yet"""
         self._compared_until = 0
+        """the last sequence that was compared"""
 
     def run(self) -> dict[ReplicaReader, dict[int, MessageFault]]:
-        """Read all replicas side by side, and return the faulty messages of each by sequence.
+        """Read all replicas side by side, and return the faulty messages of each by sequence. Raises ``StoppedError``.
 
-        Raises ``StoppedError``.
+        In each round, the readers that have used up their block load the next one from their ``queue``. When none needs
+        to, the readers at the end of their replica are finished, and the messages of the others are compared.
         """
         unfinished = list(self.readers)
         while unfinished:
@@ -221,6 +230,7 @@ class ContentComparison:
         checksums = self._checksums_for(content, others)
         if checksums is None:
             for reader in readers:
+                # count the unverified bytes. Without an equal block on another node, nothing confirms them
                 reader.unchecked += content.size
                 reader.is_unconfirmed |= not is_shared
             is_on_all_replicas = is_shared and len(readers) == len(self.readers)
@@ -260,15 +270,16 @@ class ContentComparison:
         return self._effort.checksums(content.size, has_twin=has_twin or is_growing, is_suspect=is_suspect)
 
     def _parse(self, data: bytes, number: int, checksums: Checksums | None) -> MessageBlock:
-        """Read the records of a block, and note its damage and its tombstones.
+        """Read the records of a block, verify them with ``checksums`` if given, and note its damage and tombstones.
 
-        A tombstone shows that a message was removed on purpose, so replicas may differ in that message.
+        A tombstone shows that a message was removed on purpose, so replicas may differ in that message. It clears the
+        message of suspicion: at once if it was compared already, or else when the comparison reaches it.
         """
         from symphony_doctor.formats.nats.message_block import MessageBlock  # noqa: PLC0415 - most runs need none
 
         block_id = (number, hash(data))
         if block_id in self._intact:
-            checksums = None
+            checksums = None  # these very bytes were verified before
         block = MessageBlock(data, self._config.name, number, checksums, self._effort.scan)
         for damage in block.damage:
             self.doubted.add(number)
@@ -430,8 +441,12 @@ class ContentComparison:
     def _faults_of_lacking(self, suspect: SuspectMessage) -> Iterator[tuple[ReplicaReader, MessageFault]]:
         """Yield a fault for each replica that lacks a message, if there is evidence that it was not removed on purpose.
 
-        The evidence is damage in that replica, a majority that still has the message, or a server that counts more
-        messages at the same sequence.
+        The evidence is damage in that replica, or a majority that still has the message, unless a newer message on its
+        subject may have replaced it. Failing that, it is a server with the message that counts more messages at the
+        same sequence. Without a majority, that fault is contested: nothing shows which replica is right.
+
+        A replica is not blamed if its reading has failed, or if a limit of the stream may have removed the message
+        there first.
         """
         with_message = list(chain.from_iterable(suspect.versions))
         # A removal needs a majority. So a minority that has the message may just not have applied the removal yet.

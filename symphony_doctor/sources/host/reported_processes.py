@@ -27,7 +27,12 @@ def processes_of(node: NodeDirectory, reported: Iterable[ServerProcess]) -> list
 
 
 def container_instance(node: NodeDirectory, reported: Iterable[ServerProcess]) -> Instance | None:
-    """Return the process of a node as the shell in its container lists it; ``None`` without one."""
+    """Describe how a node in a container runs, from the processes that the container's shell has ``reported``.
+
+    Return ``None`` if none of them belongs to the node. Several can, so the working directory is known only if they
+    agree, and the latest start counts. The first field, the systemd unit, is empty. ``overrides`` are the command-line
+    options that replace settings of nats.config.
+    """
     processes = processes_of(node, reported)
     if not processes:
         return None

@@ -131,6 +131,7 @@ class Corrections:
 
         A failure can only count as corrected by a change after its line was written.
         """
+        # a line's time has no zone and is rounded down, so the two helpers give the latest real time that it can mean
         zone_offset = self._zone_offset(log)
         fatal = log.fatal
         if fatal is not None and fatal.at is not None:
@@ -199,6 +200,7 @@ class Corrections:
             *self._store_directories,
             *(path for path in failed_and_parents if path.is_relative_to(store)),
         ]
+        # a later right replaces an earlier one: enter all directories, read the failed path, write in the store
         required_rights = dict.fromkeys((*store_and_parents, *failed_and_parents), _SEARCH)
         required_rights |= dict.fromkeys(failed_and_parents[:1], _READ)
         required_rights |= dict.fromkeys(in_store, _READ_WRITE)
@@ -207,6 +209,7 @@ class Corrections:
         store_parent = store_and_parents[1:2]
         failed_with_parent = failed_and_parents[:2]
         has_changed = self._has_changed([*in_store, *store_parent, *failed_with_parent], since)
+        # the server creates its store, so the store's owner is taken for the server's user
         store_entry = entries[store_and_parents[0]] if store_and_parents else None
         return has_changed and _has_store_owner_all_rights(store_entry, entries, required_rights)
 

@@ -21,11 +21,13 @@ def may_be_public(path: Path, files: FileSystem) -> bool:
 
 
 def read_access(path: Path, store: Path | None, files: FileSystem) -> FileAccess | None:
-    """Return the permissions of a file; ``None`` if they are unknown, or are those inside a container.
+    """Return the permissions of a file; ``None`` if they are unknown, or do not matter, as in a mounted Secret.
 
-    A file is public if all users may read it and may enter every directory above it. The result for a public file
-    includes the owner of ``store``.
+    A file is public if all users may read it and may enter every directory above it. For a public file, the result
+    includes the owner of ``store``. That user runs the server, and must keep its access when a remedy restricts the
+    file.
     """
+    # the real path matters only for a link or a world-readable file
     real_path = files.resolve(path) if may_be_public(path, files) else path
     entry = files.entry(real_path)
     if entry is None or not stat.S_ISREG(entry.mode):

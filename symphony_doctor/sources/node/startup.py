@@ -151,7 +151,11 @@ _PATH_SETTINGS: Final = frozenset(
 
 
 def read_tls_files(config: Map, locate: Locate, files: FileSystem, user: int | None) -> TlsFiles | None:
-    """Read the files of the client port; ``None`` without TLS, or if one of them cannot be located."""
+    """Read the certificate, key and CA files of the client port, and note when the public ones were last written.
+
+    Return ``None`` without TLS, or if one of the files cannot be located. ``user`` runs the server, and must be able to
+    read them.
+    """
     raw_files = {}
     for setting, written in named_files(config).items():
         path = locate(written)
@@ -160,7 +164,7 @@ def read_tls_files(config: Map, locate: Locate, files: FileSystem, user: int | N
         raw_files[setting] = _read_tls_file(setting, path, files, user)
     if not raw_files:
         return None
-    # the time of a mounted file comes only with its content, and a private key is not fetched from its host
+    # the key is left out: the time of a mounted file is known only by fetching it, and a key must stay on its host
     write_times = [files.written_at(Path(file.path)) for setting, file in raw_files.items() if setting != KEY]
     last_write = max(filter(None, write_times), default=None)
     return replace(parse_tls_files(config, raw_files), user=user, written_at=last_write)

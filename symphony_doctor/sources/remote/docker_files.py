@@ -66,8 +66,8 @@ class DockerFiles(RemoteFiles):
                 has_shell_worked = bool(self.facts.status)
                 if has_shell_worked or error.missing.reason not in {Reason.NO_CONNECTION, Reason.NO_SHELL}:
                     raise
-                # the failure was recorded as final. Clear it, so that other readers wait for the attempt below
-                self.lost = None  # other readers wait for the result
+                # ``lost`` records the failure as final. Clear it, so that other readers wait for the attempt below
+                self.lost = None
                 # the content of mounts in memory counts as unknown for docker cp
                 tmpfs_mounts = await run_in_thread(partial(self._docker.memory_mounts, self._name), deadline)
                 if tmpfs_mounts is None:
@@ -75,7 +75,8 @@ class DockerFiles(RemoteFiles):
                     self.lost = error.missing
                     raise
                 self.without_shell = error.missing
-                self._is_watched = True  # without a shell, the server processes cannot be asked for
+                # mark the query for the server processes as done, because it needs a shell
+                self._is_watched = True
                 self._archives = _Archives(self._docker, self._name, tmpfs_mounts)
             else:
                 return
@@ -107,12 +108,11 @@ class _Archives:
         self._deadline = Deadline.after(0)
 
     def answer(self, facts: HostFacts, asks: tuple[Query, ...], deadline: Deadline) -> None:
-        """Add the answers to some queries to ``facts``, as the remote script would.
+        """Add the answers to some queries to ``facts`` by means of ``docker cp``, for a container without a shell.
 
-        Disks, processes, owners, trees and change times need a shell, so they are recorded as unknown.
-
-        The verb of a query is one letter: L lists a directory, G reads the ends of logs, and D, V, O, Y and M ask for
-        the five kinds above, in that order. Any other asks for the status or the content of a path.
+        The verb of a query is one letter. G reads the ends of logs. D (disks), V (processes), O (owners), Y (trees) and
+        M (change times) need a shell, so they are recorded as unknown. L lists a directory, and any other verb asks for
+        the status or the content of a path.
         """
         self._deadline = deadline
         # listings come first, because one copy of a directory answers all queries below it

@@ -79,7 +79,7 @@ class ReplacedStreams(Struct, dict=True):
         save = partial(self._save_existing, loader, step, is_first=is_first)
         deleted = await make_way(loader.client, step, save, prove_backup)
         if deleted and deleted.state.bytes:
-            # the result is not needed: the call waits until the other servers have learned that the room is free
+            # only the pause in this call is needed, in which the other servers learn that the storage is free again
             await read_reached_limits(loader.client, None, has_changed=True)
 
     async def _save_existing(self, loader: Loader, step: StreamDecision, info: StreamInfo, *, is_first: bool) -> int:
@@ -156,9 +156,10 @@ class ReplacedStreams(Struct, dict=True):
         return min(fit.replicas, saved_replicas(copy))
 
     def rollback_copy(self, key: Key, backup: Backup) -> RollbackCopy | None:
-        """Return the copy of a replaced stream; ``None`` if nothing was saved. Raises ``BadBackupError``.
+        """Return what a rollback must load to bring back a replaced stream; ``None`` if nothing was saved.
 
-        A stream without content has no folder, so its definition is paired with the ``backup`` that is being restored.
+        Normally that is a backup of this one stream in a folder of its own. Of a stream without content only the
+        definition was saved, so it is returned with the ``backup`` that is being restored. Raises ``BadBackupError``.
         """
         if key in self.folders:
             copy_backup = read_backup(Path(self.folders[key]))

@@ -58,16 +58,15 @@ class Runner:
     async def run_plan(
         self, change: ConfirmedChange, steps: Sequence[ChangeStep], work: PlannedWork | None = None
     ) -> None:
-        """Write a whole plan to the journal, execute it, and verify that clients can work as before.
+        """Write a plan to the journal, execute it, and verify that clients can work as before. Raises ``PlanFailed``.
 
-        Raises ``PlanFailed``. ``work`` describes the plan in a file beside the journal. If the plan fails or is
-        interrupted,
-        that file stays, and the next diagnosis reports it.
+        ``work`` describes the plan, and is written to a file beside the journal. If the plan fails or is interrupted,
+        that file stays, so that the next diagnosis reports the unfinished work.
         """
         with WorkFile(self._session.journal, self._session.dialogue.warn) as work_file:
             if work is not None:
                 work_file.write(work)
-                # this call replaces the abandoned calls of the same job
+                # this call continues the abandoned calls of the same job, so their files are deleted (``None``)
                 work_file.take_over(lambda earlier: None if earlier.is_same_job(work) else earlier)
             self._record.plan(steps)
             try:

@@ -307,8 +307,9 @@ def _is_named_in(error: str, field: Field) -> bool:
 
     _, _, name = field.name.rpartition(".")
     if "_" not in name:
-        return False
-    # max_batch is also spelt "max batch", "MaxBatch" and "max request batch"
+        return False  # only names of several words are searched in free text
+    # max_batch is also spelt "max batch", "MaxBatch" and "max request batch". A longer name does not match, such as
+    # "max msgs per subject" for max_msgs
     spellings = "[ _]?(request ?)?".join(name.split("_"))
     return re.search(rf"(?i)(?<![\w.]){spellings}(?![\w]| per)", error) is not None
 
@@ -316,9 +317,11 @@ def _is_named_in(error: str, field: Field) -> bool:
 def _named_fields(context: RequestContext, owners: list[SettingOwner], kind: OwnerKind) -> list[RequestSetting]:
     """Return the headers that the client's error names, or else the named fields of a declaration of this ``kind``.
 
-    Headers that the request is seen to set are preferred. Among the fields of a declaration, those that it lacks stay
-    at the end, because the server can also refuse the lack of a field. The list is empty if the error is not a refusal,
-    because a name in another error means nothing.
+    A declaration is a request that creates or updates a stream or a consumer. Of the headers, those that the request is
+    seen to set are preferred. Fields that the declaration does not set are listed last, but not dropped, because a
+    server can also refuse a declaration for a missing field.
+
+    The list is empty unless the error is a refusal of the request, because a name in any other error means nothing.
     """
     if not re.search(_REFUSAL, context.complaint.error):
         return []
@@ -372,6 +375,7 @@ def _named_fields_note(
         fix = f"Correct {field_names} in the client"
 
     title = _refused_fields_title(settings, request)
+    # a routine error also occurs in normal operation, so the fields are then only a possible cause
     note = fault_note(title, fix, " ".join(sentences), is_sure=not context.error.is_routine)
     return replace(note, asks_to_listen=not is_request_seen)
 
@@ -379,7 +383,9 @@ def _named_fields_note(
 def _refused_fields_title(settings: list[RequestSetting], request: SettingOwner) -> str:
     """Return a title that names the refused headers or fields of a request, with their values if these were seen.
 
-    If the fault was not seen in the request, the title says only that the error points to them.
+    ``request.values`` is empty if the request was not seen. If none of the ``settings`` was seen in it, the title says
+    only that the error points to them. The exception is a declaration that was seen: the servers then refuse the lack
+    of a field.
     """
     is_header = request.kind is OwnerKind.HEADERS
     # in a declaration that was seen, the absence of a field is itself the fault

@@ -91,6 +91,7 @@ def _user_owners(context: RequestContext) -> Iterator[SettingOwner]:
         )
         is_scoped = template_of(user.jwt, account_claims) is not None
         if is_scoped:
+            # the user's own JWT decides only its validity; all its rights are those of the template
             yield replace(owner, values=NO_LIMITS | validity)
             yield replace(owner, label=f"account {context.account_name(user.account)}", values=rights, prefix=TEMPLATE)
         else:
@@ -127,7 +128,9 @@ def _account_owners(context: RequestContext, account: str) -> Iterator[SettingOw
 def _storage_owners(context: RequestContext, account: str, account_label: str) -> Iterator[SettingOwner]:
     """Yield the JetStream limits of the complaint's account: from its JWT, or else as the servers have reported them.
 
-    Each tier that can apply is one owner. Yield nothing if the limits are unknown, or the request needs no JetStream.
+    An owner is a set of settings that is judged against the request. Each tier (the limits for one replica count) that
+    can apply is one owner. Yield nothing if the limits are unknown, or the request is a plain call that needs no
+    JetStream.
     """
     claims = context.live.claims.get(account)
     limits = _reported_limits(context.live.usage) if claims is None else claims.get("limits") or {}
@@ -234,6 +237,7 @@ def _export_owners(context: RequestContext) -> Iterator[SettingOwner]:
     """Yield the service exports through which the request, or that of a mirror or a source, enters other accounts."""
     own_account = context.complaint.account
     hops = [hop for hop in context.live.hops if hop.account != own_account]
+    # a mirror or a source sends a request of its own to its origin, which an import can lead into another account
     for origin in origins_of(context.stream):
         request = origin.request_subject(origin.api_prefix)
         imports = imports_for(context, own_account, request, "service")
