@@ -187,7 +187,9 @@ def node_finding(
     """Return a ``Finding`` with defaults for the usual case, in which it is about a node.
 
     ``nodes`` default to the sources of the evidence, and ``subject`` defaults to the first of the nodes.
-    ``evidence`` and ``remedies`` take one value or several.
+    ``evidence`` and ``remedies`` take one value or several. Without a ``severity``, that of the check applies.
+
+    The remaining arguments go unchanged to the fields of ``Finding``, which describes them.
     """
     entries = (evidence,) if isinstance(evidence, EvidenceEntry) else tuple(evidence)
     remedies = (remedies,) if isinstance(remedies, Remedy) else tuple(remedies)

@@ -347,7 +347,8 @@ def _rejected_certificate(cluster: Cluster, path: ClientPath) -> Finding | None:
         subject=Subject("certificate", f"{path.host} ({owner})"),
         evidence=EvidenceEntry(SOURCE, f"stage {Stage.TLS}: {certificate.subject}", fault.expected, fault.actual),
         remedies=Remedy(f"Install a valid certificate that contains {path.host} {place}", ()),
-        # an independent finding is never shown as the symptom of another one
+        # The finding for HTTP, or for the names in a node's certificate, is always a root cause. Any other may be shown
+        # as the symptom of another finding.
         is_independent=path.protocol is Protocol.HTTP or is_of_node,
     )
 
@@ -414,7 +415,7 @@ def _incomplete_chain(cluster: Cluster, path: ClientPath) -> Finding | None:
             f"Append the certificate of {issuer.name}{source} to the load balancer's own, and reload it", ()
         ),
         severity=Severity.ERROR if is_certain else Severity.WARNING,
-        # an independent finding is never shown as the symptom of another one
+        # The finding for HTTP is always a root cause. Those for WebSocket and NATS may be shown as symptoms of another.
         is_independent=path.protocol is Protocol.HTTP,
     )
 

@@ -98,7 +98,7 @@ def _compare_duplicates(
         if duplicates:
             stream_names = listing(key.name for key in duplicates)
             heading = f"The backup on {name} has another copy of {stream_names}. Compare both"
-            # declared for the check for data loss, because the copies in this backup are not restored
+            # the step declares that it gives up these copies, so that the safeguard against data loss can judge that
             discards = discard(node_of(cluster, name), duplicates, node_of(cluster, source))
             yield from step(heading, ByHand(discards=discards))
 

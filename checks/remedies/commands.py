@@ -263,10 +263,11 @@ def push_account(file: str, key: str, node: str | None) -> Remedy:
 
 
 def remove_peer(name: str, peer_id: str, label: str) -> Remedy:
-    """Return the remedy that removes a stale peer from the meta group.
+    """Return the remedy that removes a stale peer, one that will never return, from the meta group.
 
-    ``name`` is the name that the operator knows. ``label`` identifies the peer to the leader: its name, or its id if
-    the leader no longer knows the name after a restart.
+    ``name`` is the server name that the operator knows, and ``peer_id`` the Raft id of the peer. `fix` gets both.
+    ``label`` is what the manual command sends to the meta leader: the name, or the id if the leader has restarted
+    and no longer knows the name.
     """
     return Remedy(
         f"Remove peer {label} from the meta group, with system-account credentials",

@@ -67,6 +67,7 @@ def websocket_refuses_browsers(cluster: Cluster) -> Iterator[Finding | Gap]:
     paths = {path.node: path for path in cluster.client_paths.get() if path.source is PathSource.NODE}
     refusing_origin = {name: path for name, path in paths.items() if _is_origin_refused(path)}
     yield from _client_certificate_findings(cluster, [path for path in paths.values() if path.wants_certificate])
+    # a node that has not refused passes only if the handshake has reached it; otherwise report why it was not tested
     for node in cluster.nodes:
         path = paths.get(node.name)
         if not _refuses_browsers(path):

@@ -142,8 +142,9 @@ def _marker_evidence(node: Node) -> EvidenceEntry:
 def _left_marker_finding(node: Node) -> Finding:
     """Return the finding that a node runs in the cluster, although it has the marker of an unfinished copy.
 
-    The remedy releases the node from the marker. If the interrupted repair has moved its former store aside, that
-    store can have the only copy of streams, so the operator must choose the remedy.
+    A repair writes this marker file before it copies another node's store to the node, and the doctor starts no node
+    that has it. The remedy moves it aside. If the interrupted repair has moved the node's former store aside,
+    that store can have the only copy of streams. Then `fix` applies the remedy only if the operator selects it.
     """
     detail = "It was started by hand. The doctor does not restart it while it has the marker."
     replaced = node.store.get().replaced

@@ -143,7 +143,12 @@ class _ScalingContext(NamedTuple):
 
 
 def _scaling_context(cluster: Cluster, wanted_replicas: int) -> _ScalingContext:
-    """Gather, once for all streams, what can delay or forbid the scaling of a stream."""
+    """Gather, once for all streams, what can delay or forbid the scaling of a stream.
+
+    If too few nodes are usable for ``wanted_replicas``, the scaling must await those that are down or lack
+    JetStream. Recreated streams have lost their only replica and come back empty, which scaling would hide. The
+    streams of a former cluster were created before the cluster was renamed, and the servers refuse to scale them.
+    """
     down_nodes = {node.name for node in cluster.nodes if node.is_down}
     enabled_by_node, _ = known(cluster, lambda node: node.jetstream_enabled)
     without_jetstream = {name for name, enabled in enabled_by_node.items() if not enabled.value}
@@ -185,10 +190,9 @@ def _too_few_replicas_finding(
         detail = "The stream tolerates fewer failed nodes than the cluster."
 
     if _key(stream) in context.recreated_streams:
-        # with more replicas, no evidence of the loss is left, so the operator must choose that
         detail = f"{stream.name} lost its only replica, and came back empty. More replicas would hide that."
-        # with more replicas, no evidence of the loss is left, so the operator must choose that, after the finding on
-        # the loss (DL010)
+        # More replicas would erase the evidence of the loss. So `fix` scales the stream only if the operator selects
+        # this remedy, which waits for the finding on the loss (DL010).
         scale = replace(scale, after=("DL010",), is_choice=True)
         claims = ()
     if _key(stream) in context.streams_of_former_cluster:
@@ -620,7 +624,6 @@ def _save_open_files(cluster: Cluster, stream: Stream) -> Remedy:
         "Back up the stream now, then delete and restore it, with credentials of account "
         f"{account_text(cluster, stream.account)}",
         (
-            # it is deleted only after the backup has succeeded
             back_up_stream(cluster, key),
             # `is_joined` ties the deletion to the command before it: it runs only after the backup has succeeded
             replace(nats("stream", "rm", name=stream.name, options=("-f",)), is_joined=True),

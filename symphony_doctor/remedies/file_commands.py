@@ -137,12 +137,16 @@ def remains_of(partial: str) -> tuple[str, str]:
 def copy(path: str, target: str, members: Sequence[str] = (), *, kept: str, is_on_one_host: bool) -> CopyCommands:
     """Return the commands that copy the directory ``path``, or only its ``members``, with owners and modes.
 
-    The copy is made under a temporary name, and takes the place of ``target`` only when it is verified. Symbolic links
-    are followed, so the copy shares no file with its source.
+    The copy is made under a temporary name, and takes the place of ``target`` only when it is verified. Symbolic
+    links are followed, so the copy shares no file with its source. Within one host it uses cp, and between hosts
+    tar.
 
-    ``kept`` is the backup path to which an existing target moves. Without one, the copy fails if the target exists. A
-    copy of members always needs one. With ``EVERY_ENTRY``, its last name becomes the suffix of each replaced file
-    instead, because a resolver also reads the JWTs in subdirectories.
+    An existing target moves to the backup path ``kept``. If ``kept`` is empty, the copy fails if the target exists.
+    A copy of ``members`` always needs that path.
+
+    The members ``EVERY_ENTRY`` add all files of ``path`` to the target, as for account JWTs. A resolver would read
+    the JWTs in a backup folder too. So each replaced file stays in its directory, with the last part of ``kept`` as
+    a suffix.
     """
     if members:
         return _copy_members(path, target, tuple(members), kept)
@@ -187,7 +191,8 @@ def _stage_by_tar(path: str, partial: str, members: CommandArguments) -> tuple[C
     """
     archive = _reading("tar", "-C", path, "-chf", "-", *members)
     checksums = script_command("list_checksums", path, *members)
-    # only a feed runs on the node of the source, so a check of the source feeds a command that does nothing
+    # If the source is in a backup, check first that this is not a symbolic link. The check must run on the source's
+    # node, where only feeds run, so it is the feed of a `cat` that does nothing.
     source_checks = [Call(_reading("cat"), feed=check) for check in reject_linked_backup(path)]
     return (
         *source_checks,

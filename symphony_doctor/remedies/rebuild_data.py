@@ -27,10 +27,14 @@ _START_TOLERANCE_SECONDS: Final = 2.0
 
 
 def data_repair(cluster: Cluster, node: Node) -> RebuildPart:
-    """Return the part of a node's rebuild that repairs its data: the owners, the account JWTs, and a torn store.
+    """Return the part of a node's rebuild that repairs its data: file owners, account JWTs, and a torn store.
 
-    A node without a store needs no repair of it: it starts empty. If the other nodes cannot refill a torn store now,
-    the result has only the reason, in ``refusal``.
+    A store is torn if it lacks messages or Raft logs in a way that a plain start does not repair. The torn parts are
+    moved aside, and the other nodes refill them. If they cannot do that now, the result has only the reason, in
+    ``refusal``. A node without a store needs no step for it: it starts empty, and gets its streams once it has the
+    JWTs.
+
+    ``needs_start`` asks for a restart even without steps, if the server may have given up on files of another owner.
     """
     damage = StoreDamages(cluster).of(node)
     if damage.refusal:

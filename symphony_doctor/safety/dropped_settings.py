@@ -111,8 +111,9 @@ def _former_websocket_port(node: Node, config: NatsConfig) -> Iterator[DroppedSe
 def _dropped_from_symphony_config(cluster: Cluster, node: Node) -> Iterator[DroppedSetting]:
     """Yield what a running Symphony would lack at its next start: its whole symphony.config, its UI port, or seeds.
 
-    Symphony reports none of its settings, so their former values are unknown. The port and the seeds count only if the
-    file was written since the start.
+    Symphony reports none of its settings, so their former values are unknown. The port and the seeds count only if
+    the file was written since the start, and not by a repair of `fix`. A missing seed does not count if another
+    running node has started without it, which shows that it is not needed.
     """
     file = node.symphony_config
     if isinstance(file, Missing) or not file.value.settings:

@@ -245,7 +245,7 @@ class StoreDamages:
         needed = min(replicas // 2 + 1, replicas - 1)
         if len(intact_replica_nodes) < needed:
             return f"too few other nodes are up with a whole copy of {stream.name}"
-        peers_in_sync = self._prediction.copies.get(key)
+        peers_in_sync = self._prediction.copies.get(key)  # None if it is unknown which replicas are in sync
         if peers_in_sync is not None and peers_in_sync.isdisjoint(map(self._prediction.peer, intact_replica_nodes)):
             return f"no other replica of {stream.name} is in sync"
         return ""

@@ -36,6 +36,7 @@ class NodeHosts:
     def __init__(self, environment: Mapping[str, str]) -> None:
         """Start without connections. Each is opened when a node first needs it; all are kept by the node's place."""
         self.environment = environment
+        # local nodes are read one after another; a node's position in that order sets the priority of its reader
         self._reader_queue = ReaderQueue()
         self._positions: dict[str, int] = {}
         self._remote: dict[str, RemoteFiles] = {}
@@ -43,10 +44,11 @@ class NodeHosts:
         self._pods: dict[str, PodFiles] = {}
         self._kubectl: RememberingKubectl | None = None
         self._debug_pods: dict[str, DebugPod] = {}
+        # connections that the restart of a container has ended, and that must still be closed
         self._lost_connections: list[RemoteFiles] = []
         self.server_ids: dict[str, list[int]] = {}
         """the PIDs that ``instance`` has found behind SSH, by the place of the node"""
-        self.decoders = Decoders()
+        self.decoders = Decoders()  # caches decoded JWTs and stream configurations from one sample to the next
 
     def files(self, node: NodeDirectory) -> FileSystem:
         """Return the file system that a node's directory is in: that of this machine, of a remote host, or of a pod."""

@@ -136,6 +136,7 @@ async def _probe_as_client(request: Request, cluster: Cluster, codes: frozenset[
     return ProbeResults(
         account=user.account or "",
         source=user.label,
+        # if no server has accepted the user, the rejections are blamed on the credentials, and not on the servers
         clients=with_rejected_user(clients),
         bucket=bucket.result if bucket is not None else ProbeBucket(),
         is_own_user=user.made is not None,

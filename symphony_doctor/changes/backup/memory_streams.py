@@ -114,10 +114,11 @@ async def replay(client: JetStreamClient, config: Mapping[str, Any], file: Binar
         unexpired = (message for message in archive.messages() if not message.is_expired(config, server_time))
         # a server checks ``Nats-Expected-`` headers again, so a filler must resemble the message that one refers to
         fillers = _Fillers(client, config, _expected_predecessors(unexpired))
-        await fillers.make_room(staging)
+        await fillers.make_room(staging)  # raises max_bytes, so that the fillers push out no real message
         for message, headers, data in as_published(config, archive, server_time):
             await fillers.fill(next_sequence, message.sequence)
             await _publish(client, name, message.sequence, message.name, headers, data)
+            # a filler that was kept for a ``Nats-Expected-`` header of this message is no longer needed
             await fillers.delete_predecessor_of(message)
             next_sequence = message.sequence + 1
 

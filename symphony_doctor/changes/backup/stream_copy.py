@@ -105,7 +105,7 @@ async def save_stream(
     shutil.rmtree(root / relative, ignore_errors=True)
     try:
         with failing_as(f"cannot back up stream {name}"):
-            # the fallback below applies only to the archive format of NATS 2.15
+            # a server before NATS 2.15 sends a tar file; the second attempt below needs the newer archive format
             if makes_tar(before.info):
                 return await _save_once(client, account, before, root, relative, advance)
             # one consumer that does not respond aborts the snapshot (stream_backup.go), so try again without consumers
@@ -148,7 +148,7 @@ async def _save_once(
         method=draft.method,
         meta=meta,
         archive=SavedFile(f"{relative}/{draft.kind}", size, digest),
-        # without a fingerprint, no later backup reuses this copy
+        # a later backup reuses a copy with the same fingerprint, so give none to a stream that changed meanwhile
         fingerprint=before.fingerprint if before.fingerprint == after.fingerprint else "",
         # the comparison with the live stream has confirmed the message counts, or only that no block is missing
         check="messages" if draft.has_exact_counts else "blocks",

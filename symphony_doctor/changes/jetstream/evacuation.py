@@ -85,14 +85,14 @@ async def restore_interest_retention(account: JetStreamClient, stream: str) -> N
     """
     info = await account.stream(stream)
     # ``suspend_interest_retention`` and a scaling leave this note in the metadata; without it, there is nothing to undo
-    mark = scaling_note_of(info.config)
-    if mark is None:
+    scaling_note = scaling_note_of(info.config)
+    if scaling_note is None:
         return
-    # a scaling keeps ("pins") consumers at one replica until it ends
-    has_pinned_consumers = any(
+    # a scaling limits consumers to one replica until it ends, so such a limit shows that it was interrupted
+    has_limited_consumers = any(
         without_replica_limit(consumer.config) != consumer.config for consumer in await account.consumers(stream)
     )
-    if has_pinned_consumers or mark.replicas != info.replicas:
+    if has_limited_consumers or scaling_note.replicas != info.replicas:
         raise RepairRefused(f"the scaling of stream {stream} is not finished")
     # read again, because an update replaces the whole configuration
     info = await account.stream(stream)
@@ -125,8 +125,8 @@ async def move(account: JetStreamClient, system: JetStreamClient, key: str, stre
     info = await scaling.settle(account, info, replicas, is_fresh=False)
     if peer in peers_of(info):
         raise RepairFailed(f"stream {stream} is still on {server}")
-    # the count stays the same. The call completes a scaling in which an interest stream has got limits retention, and
-    # so restores the retention
+    # For the move, an interest stream may have got limits retention, so that its new replica drops no messages.
+    # Scaling to the unchanged count gives it its own retention back.
     await scaling.scale(account, stream, replicas)
     await scaling.settle_consumers(account, info)
 
@@ -159,8 +159,9 @@ async def replicate_consumers(account: JetStreamClient, stream: str, names: Coll
     ``dead`` is the id of a peer that is down. Its replicas are not waited for.
     """
     info = await account.stream(stream)
-    # a stream with fewer than three replicas gives its consumers no fault tolerance. From 2.15 on ("staged"), a change
-    # of peers would wait for the dead one, and its removal leaves these consumers alone
+    # Do nothing in two cases. A stream with fewer than three replicas cannot make its consumers fault tolerant.
+    # And with a dead peer on NATS 2.15 or later (``is_staged``), the update would wait for that peer. It is not needed
+    # there either, because the removal of the peer leaves these consumers alone.
     if info.replicas < MIN_FAULT_TOLERANT or (dead and is_staged(info.version)):
         return
     # request each consumer by name: CONSUMER.LIST is incomplete while the server of any consumer is down

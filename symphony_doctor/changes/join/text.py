@@ -121,7 +121,7 @@ def _data_lines(plan: JoinPlan) -> Iterator[str]:
         f"{primary} has {len(streams)} streams with {consumer_count} consumers in {account_count} accounts{size}."
     )
     outage_seconds = _RESTART_SECONDS + plan.size // _COPY_BYTES_A_SECOND + len(streams) // _STREAMS_A_SECOND
-    if plan.grows:
+    if plan.grows:  # a running cluster gets more nodes; any other join stops the primary to copy its storage
         yield from _step_lines(plan, ["The cluster keeps serving"])
     else:
         start_detail = "Streams and consumers can be created once they have a quorum"
@@ -133,16 +133,17 @@ def _data_lines(plan: JoinPlan) -> Iterator[str]:
 def _replacement_lines(plan: JoinPlan, replacement: Replacement) -> Iterator[str]:
     """Yield the steps of a replacement, with its signing key, copies or removed peers, and then the replicas."""
     details = []
+    # if the system account needs the doctor's signing key, the start of this node loads it
     if key_node := replacement.key_node:
         is_new = any(node.name == key_node and not node.is_member for node in plan.nodes)
         start = "Start" if is_new else "Restart"
         details.append(
             f"{start} {key_node} with a new signing key for the system account. The key stays until `fix undo`"
         )
-    if plan.inherits:
+    if plan.inherits:  # the new nodes get the names of the lost ones, and a copy of the primary's storage
         details.append(f"Each copy has {format_size(plan.size)}")
         details.append("Give the routes a new password, which keeps the old machines out")
-    elif replacement.removed:
+    elif replacement.removed:  # the lost nodes whose names no new node takes
         details.append(f"Remove {join_names(replacement.removed)} from the meta group")
     yield from _step_lines(plan, details)
     yield from _replica_lines(plan)

@@ -95,9 +95,16 @@ class _StreamInPoint(Struct, frozen=True):
     ) -> bool:
         """Tell whether there is evidence that the start of the node has lost no data of this stream.
 
-        ``files_now`` are the stream's files in ``present_folder``, in the live store. ``served_consumers`` has the
-        account, stream and name of each consumer that a server reports. ``was_assigned`` means that the meta group
-        knew the stream before the start. Only then can there be a harmless reason for missing data.
+        Compare the stream's files in the restore point with ``files_now``, which are in ``present_folder`` in the
+        live store:
+
+        - If the directory of the stream or of a consumer was deleted, the peers must have refilled it.
+        - If the stream is smaller, there must be a harmless reason, such as expiry.
+        - Otherwise it has survived, but a stream that the meta group did not know must be complete on all replicas.
+
+        ``was_assigned`` means that the meta group knew the stream before the start. Without that, the first two
+        cases always count as a loss. ``served_consumers`` has the account, stream and name of each consumer that a
+        server reports.
         """
         if not self._has_same_directories(files_now):
             is_whole = was_assigned and await self._is_refilled_by_peers(files_now, cluster, served_consumers)

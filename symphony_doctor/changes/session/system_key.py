@@ -195,7 +195,9 @@ class SystemKey(Struct, frozen=True):
     async def _remove_from_file(self, entry: JournalEntry) -> None:
         """Rewrite the node's JWT file without the doctor's key, which no running server has loaded.
 
-        ``entry`` is the journal's step that added the key. Raises ``RepairRefused`` if another node may have the key.
+        ``entry`` is the journal's step that added the key. Raises ``RepairRefused`` if another node may have the
+        key. The JWT lists the key together with the salt from which it is derived, so a reissue with an empty salt
+        has no key.
         """
         # an unfinished step may have left the key only in the file of the node that it names
         is_unfinished = entry.phase != journals.DONE
@@ -286,11 +288,11 @@ def has_resolver(node: Node) -> bool:
 
 
 async def find(repair_access: RepairAccess, cluster: Cluster, seconds: float, name: str = "") -> SystemKey:
-    """Read the system account's newest JWT and the operator's seed from the nodes' files. Raises ``RepairRefused``.
+    """Return the object that adds or removes the doctor's signing key in the system account. Raises ``RepairRefused``.
 
-    The result writes to the node ``name`` if its files can be changed, else to the node that has the seed.
-
-    ``seconds`` is the timeout of its later connections.
+    It needs the account's newest JWT and a seed of the operator to sign a changed one. Both are read from the nodes'
+    files. The object writes the JWT file of the node ``name`` if its files can be changed, and else that of the node
+    with the seed. ``seconds`` is the timeout of its later connections.
     """
     account = system_account(cluster) or ""
     trusted_keys = trusted_signers(cluster)
@@ -311,7 +313,8 @@ async def find(repair_access: RepairAccess, cluster: Cluster, seconds: float, na
     except JwtChangeError as error:
         raise RepairRefused(f"cannot change the JWT of the system account: {error}") from None
 
-    # the operator can have several seeds: prefer the one that derives an existing key, then the JWT's issuer
+    # The doctor's key is derived from a seed of the operator, who can have several. Prefer the seed whose derived key
+    # is in the JWT already, and then the one that has signed the JWT.
     candidates = [
         SystemKey(repair_access, cluster, node, path=path, jwt=jwt, operator=seed, seconds=seconds)
         for seed in trusted_seeds.values()

@@ -83,10 +83,10 @@ class _CauseTrees:
 def _apply_mute(
     entry: Mute, max_severities: Mapping[Mute, Severity], report: Report, trees: _CauseTrees, today: date
 ) -> MuteResult:
-    """Return the state of one mute, with the findings that it hides and those that it matches but does not hide.
+    """Return the state of one mute, with the ``findings`` that it hides, and those that it matches in vain (``over``).
 
-    A mute is the user's request to hide findings of one check until a date. An expired mute hides nothing. Neither is a
-    finding hidden if it, or one that it explains, is worse than the mute's severity in ``max_severities``.
+    A mute is the user's request to hide findings of one check until a date. An expired mute hides nothing. Neither
+    is a finding hidden if it, or one that it explains, is worse than the mute's severity in ``max_severities``.
     """
     max_severity = max_severities[entry]
 

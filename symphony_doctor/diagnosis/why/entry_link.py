@@ -226,6 +226,7 @@ def _removed_entry_note(context: RequestContext, entry: BucketEntry, marker: Rev
         detail += f" The bucket has a max_age of {duration(max_age / NANOSECONDS)}."
     detail = f"{detail} {_describe_history(entry, now)}".strip()
     fix = _fix_for_removed_entry(entry, has_expired=has_expired)
+    # only the leader's response is certain: any other replica may be behind, and lack a later write
     return _fault_of_reading(context, title, fix, detail, is_sure=entry.is_from_leader)
 
 
@@ -375,7 +376,8 @@ def _judge_object_content(
         )
     else:
         text = "its content was not read, so its digest was not checked"
-        # only the content can explain an error in reading a complete object
+        # All chunks are there, so only their content could explain an error of the client. With an error, the note
+        # therefore marks the content as unchecked; without one, it is plain information.
         yield unchecked_note(text) if context.complaint.error else Note(text)
 
 

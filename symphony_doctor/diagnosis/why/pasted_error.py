@@ -224,11 +224,11 @@ def _most_specific(lines: Sequence[str]) -> str:
 
 
 def _with_names_of_wrappers(given: Complaint, error: str, exceptions: Sequence[str]) -> Complaint:
-    """Return the ``given`` complaint with the names that only the other exceptions of a chain contain.
+    """Return the ``given`` complaint with the names of streams, buckets and the like from a chain of ``exceptions``.
 
-    An example is the bucket that a program tried to open, in an exception that wraps the library's error. ``error``
-    is the line that was chosen as the error. Its own names take precedence, but are added only later, so their
-    fields stay empty here.
+    A program often wraps the library's error in an exception of its own, such as "cannot open bucket orders".
+    ``error`` is the line that was chosen as the error. A field that this line can fill is left as it is, because a
+    later step fills it from there.
     """
     from_error = given.with_names_in(error)
     from_chain = from_error

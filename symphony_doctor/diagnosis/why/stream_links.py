@@ -48,8 +48,10 @@ def stream_link(context: RequestContext) -> Iterator[Note]:
     # a subject for which no stream was found is taken as a request without JetStream
     may_use_stream = complaint.stream or not complaint.subject
     if may_use_stream:
+        # the findings of the diagnosis whose checks declare that they affect a request at its stream
         yield from context.link_notes("stream")
-    # damaged or differing replicas rarely cause an error; errors.toml lists these checks for those that they do
+    # The checks for damaged or differing replicas. These faults give wrong data, but rarely an error. So after an error
+    # they are only possible causes here; errors.toml links them to the few errors that they do cause.
     yield from context.finding_notes("JS016", "JS025", "JS026", is_sure=not complaint.error)
     if complaint.stream:
         yield from _judge_named_stream(context)
@@ -166,18 +168,22 @@ def _may_refuse_creation(context: RequestContext) -> bool:
 
 
 def _judge_storing(context: RequestContext, stream: Stream, state: StreamState) -> Iterator[Note]:
-    """Yield the limits and traces that show why a stream would not store a message."""
+    """Yield the reasons why a stream would not store a client's message: it is a mirror, or full, or refuses a trace.
+
+    The first two do not apply if the request names a consumer or goes to the JetStream API, because it then
+    publishes nothing to the stream. A trace is a test message for which the servers report its way.
+    """
     config = stream.config
     label = f"Stream {stream.name}"
     subject = context.complaint.subject
     is_read = bool(context.complaint.consumer) or subject.startswith("$JS.")
-    # an error of the subscriber link, such as "no responders", can come from a write to a mirror
+    # an error that usually means a missing subscriber, such as "no responders", can come from a write to a mirror
     if config.mirror and not is_read and context.error.first_link == "subscriber":
         yield possible_cause(
             f"{label} is a mirror, which takes no writes", "Let the owner of its origin make the change"
         )
     if not is_read and retention.refuses_when_full(config) and retention.reached_limit(state):
-        # the check for storage limits
+        # the check for storage limits; a full stream is only a possible cause if the complaint is about reading a key
         yield from context.finding_notes("JS009", is_sure=not context.complaint.is_read)
     yield from _judge_traces(context, label)
 
@@ -295,9 +301,12 @@ def _consumer_findings(context: RequestContext, consumers: list[ConsumerState]) 
 def _judge_absent_consumer(
     context: RequestContext, other_names: list[str], consumer_gaps: list[Note]
 ) -> Iterator[Note]:
-    """Yield notes on a named consumer that was not seen. It fails only if the list of consumers is complete.
+    """Yield notes on a consumer that the complaint names, but that the doctor has not seen.
 
-    Even then it is not a cause if the client has a specific error, because that may have refused its creation.
+    Its absence is reported as the cause of the client's problem only if the list of consumers is complete, and the
+    client has no error or a vague one, such as a timeout. A specific error may be the server's refusal to create the
+    consumer.
+
     ``other_names`` are the consumers that were seen, and ``consumer_gaps`` the reasons why some may have been
     missed.
     """
@@ -336,7 +345,7 @@ def _judge_delivery(context: RequestContext, consumer: ConsumerState) -> Iterato
     yield Note(
         f"{consumer.name}: {consumer.num_pending:,} waiting, {consumer.num_ack_pending:,} unacknowledged{readers}"
     )
-    # the table of settings judges a pause if the configuration was read
+    # if the consumer's configuration was read, the judgement of its setting pause_until reports the pause instead
     if consumer.paused and "pause_until" not in consumer.config:
         yield fault_note(f"{name} is paused", "Resume it (`nats consumer resume`)", is_sure=is_named)
     yield from pull_notes.without_delivery(context, consumer)

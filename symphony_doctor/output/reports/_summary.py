@@ -84,6 +84,7 @@ def mute_lines(report: Report) -> Iterator[Notice]:
             yield Notice("Mute ended", text, loud=True)
         elif mute_result.state is MuteState.EXPIRED:
             text = f"{target} was muted until {mute_result.mute.until}: {one_line(mute_result.mute.reason)} ({where})"
+            # emphasise the notice only if the expired mute still matches findings, which are now visible again
             yield Notice("Mute ended", text, loud=bool(mute_result.over))
         elif mute_result.state is MuteState.UNUSED:
             yield Notice("Mute unused", f"{target}: no such finding ({where})")
@@ -368,6 +369,7 @@ def _nodes_by_access_problem(report: Report) -> dict[str, dict[str, None]]:
     A sentence ends with advice on getting the access, unless the report already suggests a command for that.
     """
     denied_places = _denied_places(report)
+    # a suggested command that reads the files of further nodes does not replace the advice on a denied access
     offers_better_access = report.next_command and not report.next_reads_nodes
     nodes_by_problem: dict[str, dict[str, None]] = {}
     for node, reason, missing in _denied_accesses(report):
@@ -622,10 +624,11 @@ def skipped_text(report: Report) -> str:
 
 
 def _skipped_without_reason(report: Report, skipped: tuple[CheckResult, ...], needed: list[CheckResult]) -> str:
-    """Return only the numbers of the ``skipped`` checks; an empty string if the reason should be stated too.
+    """Return a text such as "6 checks skipped" if it needs no reason; an empty string if the caller should add one.
 
-    The reason is left out if none of the ``needed`` (not optional) checks has one, or if another line of the report
-    states it. If some checks have passed on a part of the nodes, a suggested command also counts as such a line.
+    No reason is needed if the report already shows it as a problem of access or as a timeout, or if none of the
+    ``needed`` (not optional) checks knows one. If some skipped checks have passed on a part of the nodes, the
+    report's suggestion of a command with more access is explanation enough.
     """
     has_access_problems = bool(access_problems(report))
     passed_on_some_nodes = any(result.passed_on for result in skipped)

@@ -43,7 +43,11 @@ def _refusal_lines(prediction: StopEffects) -> Iterator[str]:
 
 
 def _approval_lines(prediction: StopEffects, size: int) -> Iterator[str]:
-    """Yield the answer "Yes", the quorum that remains, and what is weakened while the nodes are down."""
+    """Yield the answer "Yes" of `ok-to-stop`, the quorum that remains, and what is weakened while the nodes are down.
+
+    ``size`` is the number of nodes. Servers behind gateways (``remote_peers``) vote in the same meta group, so they
+    count too. If exactly a quorum remains, the last line warns against stopping another node.
+    """
     names = listing(prediction.nodes)
     if set(prediction.down) == set(prediction.nodes):
         verb = "is" if len(prediction.nodes) == 1 else "are"
@@ -83,7 +87,15 @@ def scaling_lines(cluster: Cluster, names: Collection[str]) -> Iterator[str]:
 
 
 def stopping_document(prediction: StopEffects) -> dict[str, Any]:
-    """Return the answer of `ok-to-stop --json`. ``ok`` is ``None`` if no danger was found, but evidence is missing."""
+    """Return the answer of `ok-to-stop --json`. ``ok`` is ``None`` if no danger was found, but evidence is missing.
+
+    Weakened streams keep their quorum with fewer replicas. Weak consumers lack a replica already, and stopped ones
+    would lose their quorum. ``lost`` is data that exists only in the memory of the nodes.
+
+    Four keys list nodes: those whose server would not start with its configuration (``unstartable``), whose
+    certificate would keep their routes closed, whose store may not be on a persistent volume (``volatile``), and
+    that are still ``loading`` their streams.
+    """
     is_unknown = prediction.is_safe and prediction.unknown
     return {
         "nodes": list(prediction.nodes),

@@ -40,7 +40,12 @@ class VerificationEffort:
         progress: CollectionProgress,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
-        """Start with nothing read, and with the budget for checksums of `verify` or of a diagnosis."""
+        """Prepare to pace a thread that reads message blocks: limit its rate and its checksums, and show its progress.
+
+        ``verification`` has the options of the command `verify`, and is ``None`` in a diagnosis. Checksums in plain
+        Python are slow, so the optional ones have a budget in bytes: about a second's worth for `verify`, and far
+        less otherwise.
+        """
         self._clock = clock
         self.is_requested = verification is not None
         self.total = 0
@@ -94,10 +99,12 @@ class VerificationEffort:
         return plain_checksums
 
     def _claim_slow_check(self, size: int, *, has_twin: bool, is_suspect: bool) -> bool:
-        """Decide whether a block of ``size`` bytes is checked in plain Python. An optional check uses up budget.
+        """Decide whether to compute the checksums of a message block of ``size`` bytes in plain Python, which is slow.
 
-        A block that ``has_twin``, the same bytes on another node, matters least: two disks are unlikely to have the
-        same damage.
+        A block that ``is_suspect``, such as one that differs from a replica of the same size, is always checked. A
+        block that ``has_twin``, the same bytes on another node, matters least: two disks are unlikely to have the
+        same damage. So `verify` checks every block without a twin, and a diagnosis checks no block with one. The
+        remaining blocks are optional, and use up a budget.
         """
         is_verify_command = self.is_requested
         if is_suspect or (is_verify_command and not has_twin):

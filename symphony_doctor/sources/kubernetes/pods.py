@@ -54,7 +54,12 @@ class _NamespaceObjects(Struct, frozen=True):
 def pods_of(
     nodes: Sequence[NodeDirectory], environment: Mapping[str, str], *, offline: bool
 ) -> dict[str, Evidence[Pod]]:
-    """Return the pod or the Docker container of each node that runs in one, by the place of the node."""
+    """Return the pod or the Docker container of each node that runs in one, by the place of the node.
+
+    A Docker container is described as a ``Pod`` too. The sources are, in order: Docker for a node that is read
+    through its container, Docker for a node that belongs to a Compose service, and kubectl for a node in Kubernetes.
+    With ``offline``, only the lookup of Compose services is off, and their result is missing.
+    """
     kubectl = kubectl_of(environment)
     docker = docker_of(environment)
     compose = docker_of(environment, offline=offline)

@@ -174,11 +174,16 @@ def read(
     since: float | None = None,
     lacks_older_lines: bool = False,
 ) -> Evidence[tuple[Log, ...]]:
-    """Read the end of a log that is in the files ``paths``, the newest first. Raises ``TimeoutError``.
+    """Parse a log that consists of the files ``paths``, the newest first. Raises ``TimeoutError``.
 
-    With ``since`` (Unix seconds), read only its history, but back to the first file that ends before that time.
-    A ``mixed`` log can have the lines of several services. ``lacks_older_lines`` is for the output of a program that
-    has stopped at a limit.
+    Normally only the last ``BUDGET`` bytes are read. With ``since`` (Unix seconds), whole files are read until they
+    reach back to that time. The result then has only the timeline of events, and no warnings or errors.
+
+    ``mask`` hides secrets. A ``mixed`` log can have the lines of several services. With ``utc``, times without a
+    zone are in UTC. ``lacks_older_lines`` marks the log as truncated, as when journalctl has stopped at its limit.
+
+    The log of a single server also gets ``is_original``: its file was last changed at the time of its last line, so
+    it is not a copy.
     """
     files.prepare_logs(paths, BUDGET if since is None else _MAX_REMOTE_HISTORY_BYTES)
     with ExitStack() as stack:
@@ -311,9 +316,10 @@ def _has_server_lines(log: Log) -> bool:
 def _feed_in_time(
     digest: LogDigest, parts: list[LogPart], deadline: Deadline, *, spare_seconds: float, utc: bool
 ) -> bool:
-    """Feed the parts to the ``digest``, the oldest first, and return whether all were fed.
+    """Feed the ``parts`` of a log to the parser ``digest``, the oldest first, and return whether all were fed.
 
-    Give up as soon as no more than ``spare_seconds`` are left. A single file with the newest line first is reversed.
+    Give up as soon as no more than ``spare_seconds`` are left. The parser needs the lines in the order of time, so a
+    log is reversed if it is one whole file with the newest line first.
     """
     from symphony_doctor.formats.logs.lines import (  # noqa: PLC0415 - only where there is a log
         LogClock,
@@ -334,6 +340,7 @@ def _feed_in_time(
             reversed_count = len(lines)
         digest.begin(str(part.path), part.offset, clock, reversed_lines=reversed_count)
         blocks: Iterable[bytes] = chain((first_block,), later_blocks)
+        # output of tail or ansible has headings such as "==> FILE <=="; put that name before each line below them
         if has_labels(first_block):
             blocks = with_labels(blocks)
         for block in blocks:

@@ -30,8 +30,8 @@ SINCE_LIMIT: Final = 8 * 1024 * 1024
 def tail_of(path: Path, since: float | None = None, files: LogFiles = LOCAL, limit: int = 0) -> str | None:
     """Return the last whole lines of a log, unmasked; ``None`` if it is compressed, gone, or not a file.
 
-    With ``since`` (Unix seconds), return all lines from that time on, as far as ``SINCE_LIMIT`` allows. ``limit``
-    replaces that number of bytes.
+    At most ``limit`` bytes are read from the end. With ``since`` (Unix seconds), the lines before that time are
+    dropped. A ``limit`` of 0 selects the default: ``LIMIT``, or ``SINCE_LIMIT`` with ``since``.
     """
     if path.suffix in packed.SUFFIXES:
         return None
@@ -63,7 +63,7 @@ def _read_last_lines(log: OpenLog, limit: int) -> bytes | None:
     start = max(0, log.size - limit)
     encoding = wide_encoding(head)
     if encoding is not None:
-        # secrets are masked in the text, and would not be found between zero bytes
+        # convert UTF-16 and UTF-32: the caller masks secrets, and would not find them between the zero bytes
         data = b"".join(_as_utf_8(_read_blocks(log, start - start % _UNIT, log.size), encoding))
     else:
         data = log.read(limit, start)
@@ -120,7 +120,11 @@ class SelectedPart(NamedTuple):
 
 
 def log_part_of(path: Path, log: OpenLog, max_bytes: int, deadline: Deadline) -> SelectedPart:
-    """Select the last ``max_bytes`` of a log file. A compressed one is unpacked, and its end is held in memory."""
+    """Select the last ``max_bytes`` of a log file, and return them as a reader of blocks with their offset and size.
+
+    A compressed file is unpacked at once, and its end is held in memory. A plain file is read only when the blocks
+    are requested. Text in UTF-16 or UTF-32 is converted to UTF-8.
+    """
     head = log.read(packed.HEAD, 0)
     packing = packed.packing_of(head)
     blocks: Callable[[int], Iterator[bytes]]
@@ -138,13 +142,17 @@ def log_part_of(path: Path, log: OpenLog, max_bytes: int, deadline: Deadline) ->
         blocks = partial(_read_blocks, log, end=size)
     encoding = wide_encoding(head)
     if encoding is not None:
-        offset -= offset % _UNIT
+        offset -= offset % _UNIT  # round down to a multiple of 4 bytes, where such text can be decoded
         blocks = partial(_converted_blocks, blocks, encoding)
     return SelectedPart(LogPart(path, offset, size, log.written_at, blocks), size - offset, is_whole)
 
 
 def whole_log(path: Path, log: OpenLog) -> SelectedPart:
-    """Select all that is available of a log file. A compressed one is unpacked while it is read."""
+    """Select all that is available of a log file, and return it as a reader of blocks with its offset and size.
+
+    A compressed file is unpacked while it is read. Text in UTF-16 or UTF-32, which the first bytes (``head``)
+    reveal, is converted to UTF-8.
+    """
     head = log.read(packed.HEAD, 0)
     packing = packed.packing_of(head)
     blocks: Callable[[int], Iterator[bytes]] = partial(_read_blocks, log, end=log.size)

@@ -64,7 +64,10 @@ async def history(ask: Ask, first: Connz) -> tuple[ClientConnection, ...] | None
 
 
 async def _closed_connections(ask: Ask, first: Connz) -> list[ClientConnection] | None:
-    """Return the closed connections of the ``first`` page, and of a second if needed; ``None`` if that one fails."""
+    """Return a server's latest closed connections, from the ``first`` page of CONNZ and possibly a second one.
+
+    The second page is requested only if the first covers too little time. Return ``None`` if that request fails.
+    """
     entries = [*(first.connections or ())]
     if _covers_too_little_time(entries):
         second_page = await ask(

@@ -159,8 +159,9 @@ async def _identify_user(
 ) -> Connection:
     """Ask the server for the user's account and permissions (USER.INFO), and return a connection that knows them.
 
-    If the user's JWT forbids that request, the JWT's own claims are used. Raises ``RefusedError`` if the request has
-    no responder, or the response is not valid.
+    If the user's JWT forbids that request, the JWT's own claims are used. If the server denies it, the user is taken
+    for a monitoring user that may only broadcast to the servers. Raises ``RefusedError`` if the request has no
+    responder, or the response is not valid.
     """
     as_claimed = Connection(client, address, greeting, credentials.account, credentials)
     if not as_claimed.permits(USER_INFO):
@@ -173,7 +174,7 @@ async def _identify_user(
         if not request.done():
             # many operators allow monitoring tools $SYS.REQ.SERVER.PING.> alone
             only_ping = Permissions(Subjects(("$SYS.REQ.SERVER.PING.>",)))
-            # the account stays unknown
+            # the request was denied, so assume only that permission; the account stays unknown
             return Connection(client, address, greeting, "", replace(credentials, permissions=only_ping))
         envelope = msgspec.json.decode(request.result().data, type=Envelope[UserInfo])
     except nats.errors.NoRespondersError:
@@ -276,9 +277,10 @@ class Connection:
         self.server_id = greeting.server_id
         self.account = account or ""
         may_address_by_id = self.permits(f"$SYS.REQ.SERVER.{self.server_id}.VARZ")
-        # a user who may not address a server by its ID must select it by name, so the names are then kept by server ID
+        # A user who may not address a server by its ID must broadcast each request, with the server's name as a filter.
+        # For such a user, ``names`` has the server names by ID. For any other, it is None.
         self.names = None if may_address_by_id else {self.server_id: greeting.server_name}
-        self.record: Record | None = None
+        self.record: Record | None = None  # a caller can set this function to receive each raw response
 
     def permits(self, subject: str) -> bool:
         """Tell whether the user may send a request to a subject, and receive the reply."""

@@ -330,7 +330,11 @@ def _listeners(varz: Varz) -> Iterator[Listener]:
 
 
 def routes(routez: Routez) -> tuple[Route, ...]:
-    """Group the connections of ROUTEZ by remote server. Pooling and pinned accounts open several to each."""
+    """Return one route for each remote server in ROUTEZ, with all connections to that server.
+
+    A server opens several connections to each peer: a shared pool, and one for each account that has a route of its
+    own. NATS calls these accounts pinned.
+    """
     by_remote = by_key(((entry.remote_name, entry.remote_id), entry) for entry in routez.routes or ())
     grouped_routes = []
     for (remote_name, remote_id), entries in sorted(by_remote.items()):

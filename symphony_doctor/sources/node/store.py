@@ -171,7 +171,11 @@ class StoreDirectory(PartialRead):
     """
 
     def __init__(self, path: Path, read_config: StreamConfigReader, files: FileSystem) -> None:
-        """Store the arguments, without reading anything. The attributes collect results that outlast a timeout."""
+        """Prepare to read the store at ``path``, without reading anything yet.
+
+        A read can hang on a faulty disk. So each result goes into an attribute at once, where it is still available
+        after a timeout, and a further attempt can skip what has hung.
+        """
         super().__init__(files)
         self._began_at = time.time()
         self.path = path
@@ -181,15 +185,18 @@ class StoreDirectory(PartialRead):
         # a store that never held a stream has no directory yet; the disk of its parent is measured then
         self._measured_path = path
         self._disk: Disk | None = None
+        # mount points: one that is in /etc/fstab but not mounted, and one that is mounted now but not at boot
         self._unmounted = self._not_at_boot = ""
         self._has_disk_hung = False
         self._is_link = False
+        # whether a repair has left an unfinished copy to this store, and the former store that it has moved aside
         self._awaits_copy = False
         self._replaced: UnusedStore | None = None
         self._restore_points: tuple[RestorePoint, ...] = ()
         self._second_copies: tuple[RestorePoint, ...] = ()
         self._streams_by_account: dict[str, tuple[StreamDirectory, ...]] = {}
         self._account_in_progress: tuple[str, list[StreamDirectory]] = ("", [])
+        # by account, how often the listing of its streams has hung
         self._hang_counts: Counter[str] = Counter()
         # by account, the streams that were read just before one that hung
         self._streams_before_hang: dict[str, set[str]] = {}
@@ -224,9 +231,11 @@ class StoreDirectory(PartialRead):
         return self._why_unlisted(over)
 
     def found(self, over: Missing | None = None, seconds: float = 0.0) -> Evidence[tuple[StreamDirectory, ...]]:
-        """Return the streams read so far, with the reason why others are lacking.
+        """Return the stream directories read so far, with the reason why others are lacking.
 
-        If reading ended early, ``over`` is the reason and ``seconds`` is the time that it had.
+        If reading ended early, ``over`` is the reason and ``seconds`` is the time that it had. Each unfinished
+        account is then represented by an entry without a name. If not even the accounts were listed, only the reason
+        is returned.
         """
         accounts = self._accounts
         where = str(self.path)
@@ -271,7 +280,8 @@ class StoreDirectory(PartialRead):
     def _read(self, mine: CurrentRead) -> None:
         """Read what is still unread: the list of accounts, the directories beside the store, the disk, the streams.
 
-        A disk or an account that made earlier attempts hang is skipped.
+        If a read hangs, another thread takes over and calls this again. It skips a disk that has hung, and an
+        account that has hung too often. ``mine`` shows what this thread is waiting for.
         """
         if not isinstance(self._accounts, Seen):
             self._accounts = self._list_accounts()
@@ -284,11 +294,12 @@ class StoreDirectory(PartialRead):
         for account in self._accounts.value:
             if self._is_read(account) or self._hang_counts[account] >= _MAX_ATTEMPTS:
                 continue
-            self.files.give_way()
-            self._check(mine)
+            self.files.give_way()  # lets the readers of other nodes on this machine run
+            self._check(mine)  # raises if another thread has taken over
             streams = self._read_account(mine, account)
             if streams is not None:
                 self._streams_by_account[account] = streams
+        # a meta.inf looks broken for a moment while the server overwrites it, so only a second read proves damage
         self._reread_broken()
 
     def _resolve_links(self) -> None:
@@ -384,9 +395,11 @@ class StoreDirectory(PartialRead):
         return streams is not None and not any(map(_is_unread, streams))
 
     def _read_account(self, reading: CurrentRead, account: str) -> tuple[StreamDirectory, ...] | None:
-        """Return the streams of an account; ``None`` if they were not fetched yet.
+        """Return the stream directories of an account; ``None`` if their listing has timed out.
 
-        If they cannot be listed, the result is one entry without a name, which has the reason.
+        If the listing fails otherwise, the result is one entry without a name, which has the reason. It is empty if
+        the account has no streams folder, or is not a directory. ``reading`` gets the account and the start of the
+        wait, so that another thread can notice a hang.
         """
         folder = f"{self.path}/{account}/streams"
         reading.item = (account,)
@@ -398,6 +411,7 @@ class StoreDirectory(PartialRead):
                 return None
             is_unlisted = not streams.is_absence and self.files.kind(self.path / account) == "directory"
             return (StreamDirectory(account, "", None, streams.why),) if is_unlisted else ()
+        # the same digest means the same meta.inf files, so an earlier result with that digest is reused
         parse_unless_cached = partial(self._parse_streams, reading, account, folder, streams.value)
         return self._read_config.account(account, streams.value.digest, parse_unless_cached)
 
@@ -439,7 +453,7 @@ class StoreDirectory(PartialRead):
         reading.since = time.monotonic()
         for name, meta in streams.read():
             reading.since = None
-            self._check(reading)
+            self._check(reading)  # raises if another thread has taken over
             if not name.startswith("."):  # half deleted: the server removes it at its next start
                 directories.append(
                     _stream_directory(account, name, f"{folder}/{name}/meta.inf", meta, self._read_config)

@@ -198,10 +198,14 @@ async def with_states(
 ) -> list[NodeFiles]:
     """Return the nodes with the state of their stores. What cannot be read is missing with its reason; nothing raises.
 
+    That state is what the servers would normally report: the meta group's peers, its assignments (which stream
+    belongs on which peers), and the last messages of a sample of the streams. Each step uses the earlier results to
+    choose the nodes that it must read.
+
     Pass ``read_config`` if servers are running but cannot be queried for their streams. ``is_stopped`` means that no
     server is known to follow a leader: the stores then decide which messages the next start keeps. With
     ``is_changing``, a server is running, so clients may have deleted streams since the directories were listed. The
-    positions of the ``unloaded`` streams are read in addition to the sample.
+    ``unloaded`` streams, which a server has not loaded, are added to the sample.
     """
     sample = _sample_replicated_streams(nodes, unloaded)
     are_servers_unqueried = read_config is not None
@@ -210,15 +214,19 @@ async def with_states(
 
     nodes_with_store = [node for node in nodes if isinstance(node.store, Seen)]
     await stores.extend(nodes_with_store, partial(_with_meta_head_and_positions, sample))
+    # read the assignments on the node with the newest state, and then on those with streams that this state lacks
     await stores.extend(_nodes_with_newest_state(stores.nodes), with_assignments)
     await stores.extend(_nodes_with_unassigned_streams(stores.nodes), with_assignments)
     if is_stopped:
+        # find out what a majority has: at the next start, it can outvote the newer streams and messages of a minority
         await stores.extend(_node_with_majority_state(stores.nodes), with_assignments)
         await stores.add_raft_log_times()
     # A running server can change its directories after they were listed. That is possible even with ``is_stopped``:
     # if the doctor does not use the network, it does not notice a running server.
     if are_servers_unqueried or is_changing or is_stopped:
         await stores.reconcile_listings(may_add=are_servers_unqueried)
+    # Add the evidence of lost or endangered data: streams that no meta group knows, single replicas that came back
+    # empty, and old messages of interest streams, which a replica in a newer store may lack.
     await stores.add_unassigned_streams(is_stopped=is_stopped)
     await stores.add_recreated_streams()
     if are_servers_unqueried:
@@ -393,7 +401,8 @@ def _corrected_listing(
 def _deleted_streams(node: NodeFiles, files: FileSystem, streams: Sequence[_StreamKey]) -> set[_StreamKey]:
     """Return those ``streams`` whose deletion is in the node's own log of the meta group.
 
-    A stream whose meta.inf was written after the deletion is a new one of the same name, and is omitted.
+    A stream whose meta.inf was written after the deletion is a new one of the same name, and is omitted. The
+    comparison allows the server ``_APPLIED_WITHIN`` seconds to apply the deletion.
     """
     if not streams or _meta_of(node) is None:
         return set()
@@ -546,6 +555,7 @@ def _groups_with_newer_minority(nodes: Sequence[NodeFiles]) -> dict[_StreamKey, 
             if not sequences:
                 continue
             replicas_with_newest = sequences.count(max(sequences))
+            # the group's name is later used as a directory name, so it must be a plain word
             if 2 * replicas_with_newest <= assignment.replicas and _GROUP_NAME.fullmatch(assignment.raft_group):
                 groups[key] = assignment.raft_group
     return groups
@@ -577,9 +587,10 @@ def _with_raft_log_times(groups: Mapping[_StreamKey, str], node: NodeFiles, file
 
 
 def _with_unassigned_positions(assigned: Container[_StreamKey], node: NodeFiles, files: FileSystem) -> Store:
-    """Return the node's store with the last messages of some streams that no meta group knows.
+    """Return the node's store with the last messages of some streams that are not ``assigned`` by any meta group.
 
-    They help the operator to choose between such nodes. Streams of users are preferred to system buckets.
+    If several nodes have such streams, the last messages show the operator which node has the newest data. Only a
+    sample is read, in which the streams of users come before Symphony's system buckets.
     """
     store = node.store.get()
     already_read = {(position.account, position.stream) for position in store.positions}
@@ -769,7 +780,10 @@ async def with_unused_stores(
 
 
 async def _with_logged_stores(node: NodeFiles, file_systems: Mapping[str, FileSystem], deadline: Deadline) -> NodeFiles:
-    """Return the node with the stores that its log names as further unused stores; unchanged if they cannot be read."""
+    """Return the node with further entries in ``store.unused``: the other stores that its server's log names.
+
+    An unused store has streams, but is not the one in nats.config. The node is unchanged if they cannot be read.
+    """
     if isinstance(node.store, Missing):
         return node
     paths = _logged_stores(node)

@@ -60,7 +60,10 @@ class Tunnels:
     """The tunnels of one command. ``is_outside`` is true while no node is known to be on this machine."""
 
     def __init__(self, environment: Mapping[str, str], *, is_outside: bool) -> None:
-        """Start without nodes; ``update`` adds them. ``is_outside`` means that no node is known on this machine."""
+        """Start without nodes; ``update`` adds those through whose SSH connections the doctor can reach addresses.
+
+        ``is_outside`` means that no node is known on this machine, so a firewall may block direct connections.
+        """
         self.is_outside = is_outside
         self.prefers_direct = False
         """the operator has given credentials, whose JWT may allow only this machine's address"""

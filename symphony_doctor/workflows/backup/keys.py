@@ -200,7 +200,8 @@ class KeyCommand(Struct, frozen=True):
         ``InputError``.
         """
         session = self.session
-        # `propose_keys` turns the option on in a terminal, so read it first; an unattended restore needs --yes too
+        # Read --temporary-keys now, because in a terminal `propose_keys` turns it on in order to ask for it.
+        # The option alone permits the key for a diff. A restore without a terminal needs --yes too.
         is_permitted_by_option = session.options.temporary_keys and (self.is_diff or session.dialogue.can_ask)
         if not accounts_needing_keys(session, accounts) or session.options.dry_run:
             return False
@@ -380,6 +381,8 @@ async def undo(session: ChangeSession, entry: JournalEntry) -> str:
         clients.client(Access(account, _SUBJECTS)) as client,
     ):
         try:
+            # A mirror before NATS 2.11.5 can stall on a write that expects a revision of its key. With ``is_serial``,
+            # each write expects the last sequence of the whole stream instead.
             writer = KeyWriter(client, Bucket(stream), is_serial=_has_old_mirror(session, stream))
             failures = await writer.undo(record)
         except (OSError, DecodeError) as error:
@@ -391,5 +394,5 @@ async def undo(session: ChangeSession, entry: JournalEntry) -> str:
         raise RepairFailed(f"{len(failures)} of its keys could not be put back")
     result = f"the keys of {stream} are as before the restore"
     record.write(UNDONE, result)
-    undo_file(record).unlink()
+    undo_file(record).unlink()  # it has the former values, which are all back in the bucket
     return result

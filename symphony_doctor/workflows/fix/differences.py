@@ -27,9 +27,11 @@ _MAX_LINES: Final = 40
 async def with_differences(whole_plan: WholePlan, cluster: Cluster, shells: Mapping[str, NodeShell]) -> WholePlan:
     """Return the plan with a diff of each configuration file that a step rebuilds from those of other nodes.
 
-    Each step gets a dry run. A step that cannot finish is refused, and the steps for its symptoms are dropped. If its
-    start of a node was to load the signing key of the system account, that key and all that waits for it are dropped
-    too. ``shells`` read the files, by node name.
+    Each step gets a dry run. A step that cannot finish is refused, and the steps for its symptoms are dropped.
+    ``shells`` read the files, by node name.
+
+    The plan may add a signing key to the system account, which takes effect only when one of its steps starts a
+    node. If that step is refused, the key is dropped from the plan, and so are the repairs that wait for the key.
     """
     dry_run = DryRun(cluster, shells)
     has_lost_key = False
@@ -41,7 +43,7 @@ async def with_differences(whole_plan: WholePlan, cluster: Cluster, shells: Mapp
             continue
         try:
             difference = await _difference(planned, shells)
-            # the step itself examines a node that has no shell yet
+            # a node that cannot be read now is no reason to refuse: the step examines it when it is executed
             with suppress(NodeFailed):
                 await dry_run.procedure(planned.step)
             steps.append(replace(planned, difference=difference))

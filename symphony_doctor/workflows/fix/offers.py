@@ -82,6 +82,7 @@ def with_fix_commands(
         command = ("symphony-doctor", "fix", "--select", _with_follow_ups(selection, sample), *flags, *common_options)
         offered_by_id.update(_offers(findings, sample, whole_plan, repaired_ids, command))
     report = replace(report, findings=tuple(offered_by_id.get(reported.id, reported) for reported in report.findings))
+    # let each blocked remedy name the finding that must be repaired first
     report = with_waits(report)
 
     if not default_plans or request.verification is not None:
@@ -310,7 +311,7 @@ def _permits_for_all(report: Report, plans: Sequence[WholePlan], planner: Planne
 
     unrepaired = [reported for reported in report.roots if reported.id not in repaired_ids]
     has_blocked_repair = any(_is_default_repair(reported) for reported in unrepaired)
-    # the gate can refuse a restart for a moment, such as during an election
+    # a restart that is unsafe now, such as during an election, may be allowed in a later round
     has_blocked_restart = any(restart.refusal for restart in restarts)
     may_reveal_more = _may_reveal_more_faults(report, planner.cluster, repaired_ids, permits)
     if has_blocked_repair or has_blocked_restart or may_reveal_more:

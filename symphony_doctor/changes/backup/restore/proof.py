@@ -81,9 +81,11 @@ async def prove(loader: Loader, saved: SavedStream, replicas: int, room: Room, l
 
 
 async def _prove_consumers(client: JetStreamClient, saved: SavedStream, config: Config, live: Config) -> None:
-    """Raise ``RequestFailed`` if the servers refuse a trial stream with this ``config``, or the saved consumers on it.
+    """Test that the servers accept a stream's ``config`` and its saved consumers. Raises ``RequestFailed`` otherwise.
 
-    If the limits allow no trial stream, the consumers are tried on the ``live`` stream, provided its settings match.
+    The test uses a temporary trial stream. If the account's limits allow no further stream, the consumers are tried
+    on the existing stream, whose configuration is ``live``. That needs the same retention and consumer limits,
+    because these decide which consumers a stream can have. Otherwise the consumers stay untested.
     """
     consumers = [consumer.config for consumer in saved.consumers]
     is_proven = False

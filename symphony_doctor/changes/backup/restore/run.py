@@ -285,6 +285,7 @@ class RestoreExecution(Struct, dict=True):
         """
         _, name = key
         copy = self._replaced_streams.rollback_copy(key, self.backup)
+        # true once this run has begun the upload, so that any former stream of this name is deleted
         has_freed_name = key in self._cleared
         if not has_freed_name:
             if copy is None:
@@ -378,13 +379,14 @@ class RestoreExecution(Struct, dict=True):
         differing_names = set()
         for difference in await ledger.compare(expected, {}):
             if difference.kind is DifferenceKind.CONFIGURATION and not difference.consumer:
-                # a client that declares its stream can have opened it; ``_open`` sets and compares the configuration
+                # A client that declares its stream may have changed the configuration meanwhile. That is harmless,
+                # because ``_open`` applies the saved configuration afterwards.
                 continue
             differing_names.add(difference.stream)
             if difference.stream:
                 self._fail(self.plan.label((account, difference.stream)), difference.text)
             elif difference.kind is DifferenceKind.FULL:
-                # a difference without a stream concerns the account; a full one is only worth a note
+                # this difference says that the account has reached a limit, which fails no stream
                 note = f"Account {self.plan.names[account]}: {difference.text}."
                 if note not in self.result.notes:
                     self.result.notes.append(note)

@@ -258,7 +258,8 @@ class _Offers(Struct, frozen=True):
             is_unconfirmed_replacement = step.action in {RestoreAction.UNCONFIRMED, RestoreAction.REPLACE_EMPTY}
             if not is_unconfirmed_replacement:
                 continue
-            # ``RECREATED`` marks the buckets that Symphony itself has created on new nodes
+            # a last sequence shows writes; they are not those of clients if Symphony itself has just created the bucket
+            # on new nodes, which ``RECREATED`` marks
             is_in_use = step.existing and step.existing.last and step.confirm_with != RECREATED
             can_restore_keys = step.saved.is_bucket and not step.saved.config.get("allow_msg_counter")
             if is_in_use and can_restore_keys:
@@ -396,7 +397,12 @@ def _account_document(step: AccountDecision, plan: RestorePlan, result: RestoreR
 
 
 def _stream_document(step: StreamDecision, plan: RestorePlan, result: RestoreResult) -> dict[str, Any]:
-    """Return one stream for ``--json``: with the actual counts if it was restored, else with the planned ones."""
+    """Return one stream for ``--json``: with the actual counts if it was restored, else with the planned ones.
+
+    ``may_lack_data`` means that the existing stream has lost saved messages, or may have. ``gap`` describes the
+    reverse: data that the backup lacks. ``confirm_with`` is the word that confirms the replacement of the existing
+    stream, and ``replaced_copies`` are the folders in which that stream was saved.
+    """
     key = step.saved.key
     return {
         "account": step.saved.account,

@@ -56,8 +56,12 @@ def _plan_for_account(
 ) -> tuple[ActionStep, ...] | Refusal:
     """Find the newest valid JWT of an account, and plan the step that brings it to the resolvers which lack it.
 
-    The JWT normally comes from another resolver. If none has one, ``fallback`` can name symphony.config as the source.
-    The step pushes the JWT with a login to the ``system`` account, or copies its file if the doctor has no such login.
+    The JWT normally comes from another resolver. If none has one, ``fallback`` can name symphony.config as the
+    source. The step pushes the JWT with a login to the ``system`` account, or copies its file if the doctor has no
+    such login.
+
+    A copy is refused if the operator has signed a later JWT that has expired or is not valid yet. Such a JWT may
+    lock the account on purpose, and the copy would unlock it.
     """
     token_by_node = _tokens_by_node(account, cluster)
     if not token_by_node and fallback == "symphony.config":
@@ -377,7 +381,8 @@ async def _push(step: ActionStep, action_io: ActionIO) -> str:
         accepted = await _send_to_resolvers(action_io, jwt_text, server_count)
         stored = await look_up(client, step["account"], server_count)
         if stored != [jwt_text] * server_count:
-            # a resolver ignores the JWT that it wrote last, and the newline changes its hash
+            # A resolver skips a JWT with the same hash as the one that it wrote last, even if its file is damaged
+            # since. So send the JWT with a newline, which changes the hash, and then send the exact JWT again.
             await _send_to_resolvers(action_io, jwt_text + b"\n", server_count)
             accepted = await _send_to_resolvers(action_io, jwt_text, server_count)
 
@@ -390,7 +395,7 @@ async def _push(step: ActionStep, action_io: ActionIO) -> str:
             await edit.push(decode(jwt_text, kind="account"), server_count, send=send)
         except JwtChangeError as error:
             raise RepairFailed(str(error)) from None
-    # ``edit.push`` has not called ``send``
+    # ``edit.push`` does not call ``send`` if another program has pushed a JWT meanwhile; the count then stays 0
     if not accepted:
         return "another program has pushed a JWT meanwhile"
     return f"{accepted} of {server_count} resolvers accepted the JWT"

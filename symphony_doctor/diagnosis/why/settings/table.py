@@ -71,8 +71,9 @@ _ENABLE: Final = "Remove the header from the request, or set {name} on the strea
 
 
 def _payload_limit_row(name: str, absent: int, fix: str, usual: int | None = None) -> Field:
-    """Return the table's row for the largest payload that a user, an account or a server allows.
+    """Return the row that tells `why` how to judge the largest payload that a user, an account or a server allows.
 
+    The limit applies to every operation, and is a suspected cause of a client's problem if it is very small.
     ``absent`` is the value that applies if the field is omitted, and ``fix`` tells how to raise the limit. ``usual``
     is the servers' default, which is shown only after an error about the payload.
     """
@@ -94,10 +95,10 @@ def _payload_limit_row(name: str, absent: int, fix: str, usual: int | None = Non
 
 
 def _subscription_limit_row(name: str, fix: str, *, zero_is_none: bool = False) -> Field:
-    """Return the table's row for the most subscriptions that a connection may have.
+    """Return the row that tells `why` how to judge the limit of subscriptions of a connection.
 
-    ``fix`` tells how to raise the limit. With ``zero_is_none``, 0 means no limit. Otherwise only -1 does, and 0
-    fails every request.
+    With ``zero_is_none``, 0 means no limit. Otherwise only -1 does, and 0 fails every request. A limit of only a few
+    subscriptions is a suspected cause if the client has got any error. ``fix`` tells how to raise the limit.
     """
     unlimited = "0" if zero_is_none else "Only -1"
     return Field(
@@ -283,10 +284,13 @@ _ACCOUNT: Final = (
 
 
 def _storage_rows(name: str, errors: str) -> tuple[Field, Field]:
-    """Return the table's two rows for an account's limit of disk or memory storage, which ``name`` selects.
+    """Return the two rows that tell `why` how to judge ``name``, an account's limit of disk or memory storage.
 
-    The first row applies if the limit is 0, so that the account lacks this storage. The second applies to a positive
-    limit. ``errors`` is a regular expression for the errors that a lack of this storage causes.
+    The first row applies if the limit is 0, so that the account lacks this storage. It is ruled out if the error
+    says that JetStream is off, although the account has the other kind of storage. The second row applies to a
+    positive limit. Both count only if the request uses this kind of storage.
+
+    ``errors`` is a regular expression for the errors that a lack of this storage causes.
     """
     lacking = Field(
         name,
@@ -330,7 +334,12 @@ def _stream_bytes_row(name: str) -> Field:
 
 
 def _consumer_limit_row(name: str, absent: int, fix: str) -> Field:
-    """Return the table's row for the most consumers that a stream may have. ``fix`` tells how to raise the limit."""
+    """Return the row that tells `why` how to judge a limit of consumers as the cause of a client's problem.
+
+    ``name`` is the setting, and ``absent`` its value if it is omitted. Only a positive value is a limit, which is
+    compared with the present number of consumers. If several limits cause the same error, the smallest applies
+    (``is_limit``). ``fix`` tells how to raise the limit.
+    """
     return Field(
         name,
         absent=absent,
@@ -448,7 +457,12 @@ _MAPPING: Final = (
 
 
 def _capacity_row(name: str, unit: ValueUnit, errors: str) -> Field:
-    """Return the table's row for a stream's max_msgs or max_bytes. ``errors`` matches the errors of a full stream."""
+    """Return the row that tells `why` how to judge a stream's max_msgs or max_bytes as the cause of a client's problem.
+
+    Only a positive value is a limit, and an absent one counts as -1. The limit is suspect if the stream has reached
+    it, and has removed messages that a client expects. ``errors`` is a regular expression for the errors of a full
+    stream.
+    """
     return Field(
         name,
         absent=-1,
@@ -707,9 +721,11 @@ def _filter_row(name: str, fix: str) -> Field:
 
 
 def _start_rows(fix: str) -> tuple[Field, Field]:
-    """Return the table's rows for the sequence and the time at which a consumer, a mirror or a source begins.
+    """Return the rows that tell `why` how to judge the start sequence and time of a consumer, mirror or source.
 
-    Either is suspect if it lies beyond the stream's end or in the future, or if its owner is seen to skip messages.
+    Such a start is a suspected cause if it lies beyond the stream's end or in the future. It is also suspect if the
+    consumer or mirror is seen to skip messages, and the complaint names it or has an error: healthy watchers skip
+    messages too. ``words`` is a regular expression for the errors with which a server refuses the setting itself.
     """
     effect = "It skips all earlier messages."
     is_skipping = both(delivery.is_in_question, delivery.skips_messages)

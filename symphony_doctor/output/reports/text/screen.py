@@ -159,8 +159,11 @@ def _bring_back_what_fits(
 ) -> ReportPage:
     """Return a page with those of its ``omitted`` parts put back that still fit into ``max_rows`` rows.
 
-    Omitting the last part may have freed enough room for parts that were omitted before it. Only parts that are more
-    important than the fallbacks are tried, the most important first.
+    ``omitted`` is in the order of omission, the least important part first. The last one stays out, because the page
+    was too long with it. But its omission may have freed enough room for earlier ones. Of these, only the parts that
+    rank above the fallback remedies are tried, the most important first.
+
+    ``body_without`` renders the page without the given parts.
     """
     still_omitted = set(omitted)
     restorable = [part for part in omitted[:-1] if part > OptionalPart.FALLBACKS]

@@ -58,7 +58,12 @@ def _taken_messages(setting: RequestSetting) -> int | None:
 
 
 def skips_messages(setting: RequestSetting) -> bool:
-    """Tell whether a consumer or a mirror has none of its stream's messages, or is new and lacks some of them."""
+    """Tell whether a consumer or a mirror seems to skip messages of the stream that it reads.
+
+    ``taken_count`` is the number of messages that the consumer has delivered or has pending, or that the mirror has
+    copied. It must be below the stream's count. For a new consumer or mirror that is enough; an older one must have
+    taken no message at all.
+    """
     state = state_of(setting)
     taken_count = _taken_messages(setting)
     if state is None or taken_count is None or taken_count >= state.messages:
