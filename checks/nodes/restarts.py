@@ -105,7 +105,8 @@ def _judge_log(
         return None
 
     if log.fatal is not None:
-        # the last run ended with a fatal line whose cause is gone. Only the next start can show whether it crashes
+        # The last run ended with a fatal line. The caller has excluded a cause that still exists, so it was corrected
+        # since. Only the next start can show whether the server still crashes.
         return None
     crashes = _recent(_without_failed_starts(log), now, recent_seconds)
     if len(crashes) >= most_restarts and _may_crash_again(log, crashes, now, is_running=node.is_up):

@@ -56,8 +56,8 @@ def has_all_replicated_streams(cluster: Cluster, name: str) -> bool:
 def start_in_order(cluster: Cluster, names: tuple[str, ...]) -> Remedy:
     """Return the remedy that stops the nodes and starts them in the order of ``names``, the newest store first.
 
-    A replica is elected only by others with no newer messages. Started in this order, the newest replica of a stream
-    always belongs to its first majority.
+    In Raft, a replica does not vote for one that has fewer messages. If the newest store starts first, it takes part
+    in the first election of each stream, so an outdated replica cannot win that.
 
     A new machine, which has no nats.config, first gets the configuration of the first node.
     """
@@ -113,8 +113,8 @@ def copy_storage(cluster: Cluster, source: str, targets: Iterable[str], *, also_
 def _copy_data(cluster: Cluster, source: Node, target: Node) -> Iterator[AnyStep]:
     """Yield the steps that replace the store of ``target`` with that of ``source``.
 
-    The target keeps the streams that the source lacks. If it has no streams, or an unfinished copy, it also gets the
-    account JWTs of the source, provided that it has only some of them.
+    The target keeps the streams that the source lacks. It also gets the account JWTs of the source if two things
+    hold: it has only a part of those accounts and no others, and it has no streams or only an unfinished copy.
     """
     copy_steps = copy_store(source, target, has_store=isinstance(target.store, Seen))
     yield from step(f"2. Copy the storage to {target.name}", *copy_steps)
@@ -127,10 +127,11 @@ def _copy_data(cluster: Cluster, source: Node, target: Node) -> Iterator[AnyStep
 
 
 def _keep_streams(cluster: Cluster, node: Node, source: str) -> Iterator[AnyStep]:
-    """Yield the commands that bring back the streams of a node that ``source`` lacks.
+    """Yield the steps that copy back the streams which a node had, and which its new store from ``source`` lacks.
 
-    Earlier steps have moved the node's store aside, and replaced it with a copy of the store of ``source``. Streams
-    that an interrupted copy has not brought back come from the store that it had moved aside.
+    Earlier steps move the node's store aside, and replace it with a copy of the store of ``source``. The streams are
+    copied from that backup. If an earlier attempt was interrupted, some streams are only in the backup of that
+    attempt, and are copied from there.
     """
     storage = storage_of(node)
     source_node = cluster.node(source)

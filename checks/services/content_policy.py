@@ -89,6 +89,7 @@ def lb_content_policy(cluster: Cluster) -> Iterator[Finding | Gap]:
     pages = _page_forwardings(ui_pools)
     if ui_pools and not pages:
         gaps.append(Gap(None, Missing(EvidenceState.ABSENT, "no server in the given files forwards HTTP to a UI port")))
+    # a page that is found several times gets only one finding
     findings: dict[Subject, Finding] = {}
     for pool, page in pages:
         if isinstance(page.policies, Missing):

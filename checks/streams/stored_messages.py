@@ -375,7 +375,7 @@ def _remedies_without_intact_replica(cluster: Cluster, streams: list[StreamKey])
         (),
         follow_ups=("If none is intact, write the affected messages again or restore a backup",),
     )
-    # some store was not read, and one of these streams has several replicas
+    # An unread store can have an intact replica only of a stream that has several replicas.
     may_be_in_unread_store = unread(cluster, Kind.STORE) and stored_replicated_streams(cluster.nodes).keys() & streams
     if not may_be_in_unread_store:
         yield replace(

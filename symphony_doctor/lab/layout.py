@@ -94,6 +94,7 @@ def nats_config(
     """Return the text of a node's nats.config, in the style of the product's High Availability page."""
     routing = _cluster_block(node, cluster, tls=tls) if len(cluster) > 1 else ""
     client_tls = tls_block() if tls else ""
+    # a node with a domain name simulates a host of its own, and has no log file
     log = f'logfile: "{NATS_LOG}"\n' if node.domain_name is None else ""
     return f"""\
 server_name: {node.name}

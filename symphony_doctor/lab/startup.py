@@ -85,7 +85,8 @@ async def _unresponsive_port(lab: LabState, node: LabNodeState) -> str | None:
         if status is None:
             return "UI"
         if status != HTTPStatus.OK:
-            # the port of another lab's server: it was free when it was chosen, and this program took it later
+            # the port was free when the lab chose it, but another program, such as the server of another lab, has taken
+            # it since
             raise PortClashError(f"{node.address.name}: a different program responds on its UI port: {status}")
     return None
 

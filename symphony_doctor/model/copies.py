@@ -150,7 +150,8 @@ class ClusterReplicas:
                 is_known = is_known and effect.is_known
             if not is_known:
                 incomparable_streams.append(stream)
-        # it is a choice, and not a plain loss, if each node that loses messages may have the worse replica
+        # If each node that loses messages may also gain some, neither side is clearly right, and a person must choose.
+        # Otherwise the discard is a plain loss.
         is_choice = all(conflict.node in gaining_nodes for conflict in conflicts)
         return DiscardCost(tuple(conflicts), tuple(incomparable_streams), is_choice)
 
@@ -358,11 +359,11 @@ class ClusterReplicas:
         if not fuller.messages or not differs_only_at_start:
             return False
         stream_key = (stream.account, stream.name)
-        # the sequence up to which all consumers have acknowledged; `_origins` are the streams that a mirror or a source
-        # reads
+        # the sequence up to which all consumers have acknowledged; None if no consumer is reported
         ack_floor = self._ack_floors.get(stream_key)
         if ack_floor is None and stream.state is not None and stream_key in self._origins:
-            # servers do not report the consumer of a mirror or a source, so take what the stream has removed
+            # A mirror or a source reads this stream, but the servers do not report its consumer. So assume that it has
+            # acknowledged all messages that the stream has removed.
             ack_floor = stream.state.first_sequence - 1
         last_extra_sequence = other.first - 1
         return ack_floor is not None and last_extra_sequence <= ack_floor

@@ -87,15 +87,16 @@ class ServiceManager(Struct, frozen=True):
 def manager_of(node: Node | None, services: Mapping[str, str], nodes: Sequence[Node] = ()) -> ServiceManager:
     """Return the service manager that starts and stops a node.
 
-    ``services`` has the service commands by node directory, and decides if it has this node. A bundle has none, but
-    names containers and units. So the next choice is the node's container, and the last is systemd, with a unit that
-    is guessed from the other ``nodes`` if the node's own is unknown.
+    The first choice is the node's command in ``services``, which are given by node directory. A bundle has no such
+    commands. The next choice is Kubernetes or Docker, if the node is a container. The last is systemd; if the node's
+    unit is unknown, it is guessed from the other ``nodes``.
     """
     service = services.get(node.directory or "", "") if node is not None else ""
     pod = pod_of(node)
     if node is not None and service:
         template = service.replace("{directory}", shlex.quote(node.host_directory or ""))
         template = template.replace("{node}", shlex.quote(node.name))
+        # the command runs on the doctor's machine if the node is a container or has a local directory, else on its host
         is_here = pod is not None or node.directory == node.host_directory
         return _parse_service_command(template, is_here=is_here)
     if pod is None:

@@ -45,6 +45,8 @@ def rebuild(cluster: Cluster, node: Node) -> Remedy | None:
         return None
 
     changes_store_or_process = data.steps or data.needs_start or files.loss
+    # Repair only the files, without a stop, if the node must stay up until a lost machine is replaced, or if its server
+    # has never loaded the faulty TLS files.
     if _keeps_running(cluster, node) and not changes_store_or_process:
         return Remedy(_title(node, files, data), (*data.owners, *files.steps), Risk.DISRUPTIVE, rebuilds=node.name)
     return _rebuild_with_stop(cluster, node, files, data)
@@ -56,9 +58,11 @@ def _rebuild_with_stop(cluster: Cluster, node: Node, files: RebuildPart, data: R
     If other nodes must rejoin before this one, the start is left to the operator, with a note that names them.
     """
     start = unit_start(node)
-    # a server that runs as another user than its unit's creates files until it stops
+    # If the server runs as another user than the unit names, it creates files with the wrong owner until it stops. So
+    # the owners are corrected again after the stop.
     late_owner_changes = owners_after_stop(node) if start is not None and start.changes_user else ()
-    # the files come last, so that an interrupted rebuild is offered again instead of a plain start
+    # The configuration files are repaired last. If the rebuild is interrupted, they are still damaged, so the next
+    # diagnosis offers the rebuild again, and not a plain start.
     steps: list[AnyStep] = [*data.owners, Stop(node=node.name), *late_owner_changes, *data.steps, *files.steps]
 
     follow_ups: tuple[str, ...] = ()
@@ -122,8 +126,10 @@ def _start_loses_data(cluster: Cluster, node: Node, files: RebuildPart, data: Re
             return True
 
     removed_dangers: set[Danger] = set()
+    # the repair of the files restores the node's store directory, server name and identity
     if files.steps and damage_of(cluster, node):
         removed_dangers |= _FROM_FILES
+    # `refills`: the repair keeps the node from leading a stream whose files it has lost
     if data.refills:
         removed_dangers |= {Danger.FILES_GONE, Danger.STORE_CHANGE, Danger.STORE_GONE}
     risks = prediction.forecast(Operation.START, (node.name,)).risks

@@ -39,6 +39,8 @@ def seconds_to_wait(
     cluster = gate.cluster
     effects = gate.stopping(names)
     is_stop = operation is not Operation.START
+    # If replicas really differ, a restart can give the lead to one that lacks messages. So even a stop that the gate
+    # permits waits for the second sample that confirms or refutes the difference.
     if is_stop and _has_unconfirmed_differences(cluster):
         return math.inf
     if _is_finally_permitted(gate, names, operation, accepted_risks):

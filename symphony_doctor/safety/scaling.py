@@ -64,11 +64,14 @@ def is_single_by_rule(config: StreamConfig | Mapping[str, Any]) -> bool:
 
 
 def stages(config: Mapping[str, Any], state: Mapping[str, Any], version: str, had: int, wanted: int) -> list[int]:
-    """Return the intermediate replica counts for scaling from ``had`` to ``wanted``, without these two.
+    """Return the replica counts to pass through when a stream is scaled from ``had`` to ``wanted``; often none.
 
-    If empty replicas can vote, they must never be a majority, because they could elect an empty leader. Steps through 2
-    and 3 ensure that up to the maximum of 5. Before 2.12, any stream that has had messages or has consumers is at risk.
-    From then until 2.15, only a work queue with consumers is. ``config`` and ``state`` have the keys of STREAM.INFO.
+    New replicas are empty. If they are a majority and may vote, they can elect an empty leader, which loses the
+    data. So a stream at risk grows in steps: 1 to 5 becomes 1, 2, 3, 5, and the result is ``[2, 3]``.
+
+    Before 2.12, any stream that has had messages or has consumers is at risk. From 2.12 on (``ELECTION_GUARD``),
+    empty replicas do not vote. Until 2.15, a work queue with consumers is still at risk. ``config`` and ``state``
+    have the keys of STREAM.INFO.
     """
     if version in ELECTION_GUARD:
         # the consumers of a work queue cannot be scaled apart from it
@@ -87,7 +90,9 @@ def stages(config: Mapping[str, Any], state: Mapping[str, Any], version: str, ha
 def scaling_refusal(config: Mapping[str, Any], state: Mapping[str, Any], version: str) -> str:
     """Return why a stream cannot get more replicas safely; empty if it can.
 
-    ``config`` and ``state`` have the keys of STREAM.INFO.
+    There are three reasons. The servers do not replicate a stream with ``persist_mode: async``. Before 2.15, a
+    stream with sources that drops its messages would copy them again. And an interest stream that needs limits
+    retention during the scaling may be too full for that. ``config`` and ``state`` have the keys of STREAM.INFO.
     """
     if is_single_by_rule(config):
         return ONLY_ONE_REPLICA
@@ -107,9 +112,11 @@ def _is_drained(state: Mapping[str, Any]) -> bool:
 
 
 def limits_retention_refusal(config: Mapping[str, Any], state: Mapping[str, Any]) -> str:
-    """Return why an interest stream must not have limits retention for a while; empty if it may.
+    """Return why an interest stream must not be switched to limits retention while it is scaled; empty if it may.
 
-    It then grows, and can discard old messages at a limit. ``config`` and ``state`` have the keys of STREAM.INFO.
+    With limits retention, the stream keeps acknowledged messages, and so grows. If it is already close to max_msgs
+    or max_bytes, it could then discard old messages that are not acknowledged yet. ``config`` and ``state`` have the
+    keys of STREAM.INFO.
     """
     if config.get("discard") == "new":
         return ""  # at a limit, the stream rejects new messages and keeps the old ones

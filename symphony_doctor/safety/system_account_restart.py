@@ -55,9 +55,12 @@ def _has_replicated_memory_stream(cluster: Cluster) -> bool:
 def accepted_risks_of_restart(cluster: Cluster, node: Node, *, pauses: bool) -> AcceptedRisks:
     """Return the risks that a person accepts with the restart that gives the doctor the system account.
 
-    On a single server, these are all except a lost quorum and the loss of data on disk. With ``pauses``, the plan
-    announces that the cluster loses its quorum, so any unavailability is accepted. Otherwise only that of single copies
-    is. Unknown risks of a running node are always accepted, because only the system account could see them.
+    - A single server: all risks, except a lost quorum, a lost volume, and a next start that deletes data or
+    settings.
+    - With ``pauses``, the plan announces that the cluster loses its quorum. Unavailable streams and unknown risks
+    are then accepted.
+    - Otherwise, only streams and consumers with one replica may be unavailable. Unknown risks of a running node are
+    accepted too, because only the system account could show them.
     """
     if cluster.size == 1:
         return AcceptedRisks(

@@ -222,6 +222,8 @@ class _UnitReview:
             expected = self._expected_directory()
             problem = f"works in {directory}, but its data is in {expected}"
             yield UnitFault("WorkingDirectory", problem, f"set WorkingDirectory={expected}")
+        # no directory with the data is known to suggest, but "/" is what systemd uses for a unit without
+        # WorkingDirectory
         elif directory == "/" and self._peer_starts and self._depends_on_directory():
             correction = "set WorkingDirectory to the directory with its accounts and storage"
             yield UnitFault("WorkingDirectory", "works in /, but its peers work in their data directories", correction)
@@ -341,6 +343,7 @@ class _UnitReview:
         use the variable too, the unit must set it if one of their units does. If no peer uses it, the unit must set
         it if the running server has a value for it, or if the node is down and there is no peer to compare with.
         """
+        # `is_changed` means that the running server and the unit differ. The unit has no value, so the server has one
         server_has_value = variable.is_changed
         was_started_by_present_unit = not self._start.is_edited and self._start.outside_process is None
         if server_has_value and was_started_by_present_unit:

@@ -187,12 +187,13 @@ def _best_targets(
     for frontend in frontends:
         machine_names += _usable_names(frontend.listener, is_here=is_here)
     machine_names += [url.host for url in urls]
+    # on a port that has both a TCP and an HTTP frontend, only the TCP one counts
     effective_frontends = _without_hidden_frontends(frontends)
 
     for service in Service:
         of_service = (frontend for frontend in effective_frontends if frontend.service is service)
         targets = [_frontend_target(cluster, frontend, machine_names, is_here=is_here) for frontend in of_service]
-        # an blocker is a reason why the address cannot be tested. Among equals, `min` keeps the preferred order
+        # A blocker is a reason why the address cannot be tested. Among equals, `min` keeps the preferred order.
         best = min(filter(None, targets), key=lambda target: target.blocker is not None, default=None)
         if best is not None:
             yield best
@@ -235,6 +236,7 @@ def _frontend_target(
     if name is None:
         return None
 
+    # a listener that forwards plain TCP to the WebSocket ports shows its clients the TLS of the nodes
     has_tls = listener.tls or _shows_tls_of_nodes(cluster, frontend)
     endpoint = ClientEndpoint(_PROTOCOLS[service], name, listener.port, has_tls, path)
     # the name does not make a valid URL
@@ -384,6 +386,8 @@ def _advertised_targets(cluster: Cluster, outside: AddressMap) -> Iterator[Clien
     The address of a node that does not respond is omitted, so that it costs no second timeout. A loopback address of
     another machine is yielded with the reason why it cannot be tested. ``outside`` has the containers of the nodes.
     """
+    # An address without a known owner is tested only if all nodes respond, and no container has its own network.
+    # Otherwise it could cost a timeout, or be valid only among the containers.
     may_try_without_owner = _may_try_unassigned_addresses(cluster, outside)
     for endpoint in _advertised_endpoints(cluster)[:_MAX_TARGETS]:
         is_loopback = endpoint.host in LOOPBACK_HOSTS

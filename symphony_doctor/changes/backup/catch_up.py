@@ -100,7 +100,8 @@ class CatchUp:
             if is_complete:
                 break
             selection = await self._run_round()
-            # only a key that every listing has can have existed during the whole backup
+            # A key counts as missing only if it was missing in every round. Any other key was created, deleted or read
+            # meanwhile.
             missing = missing & selection.missing
         state = await asyncio.to_thread(self._write, selection, write)
         return CompletedArchive(state, self._describe_gap(selection, missing))
@@ -131,11 +132,13 @@ class CatchUp:
             # one object at a time, because its chunks are already read concurrently
             values_at_once = 1 if self._bucket.has_objects else at_once
             await for_each(self._read_value, selection.missing, values_at_once)
-            # restored mirrors and consumers continue after the last sequence, so none before it may be skipped
+            # A single value can have a higher sequence than all that was read so far. Read the messages in between too:
+            # restored mirrors and consumers continue after the archive's last sequence, and would never get them.
             await self._read_up_to(self._highest_sequence)
             selection = await asyncio.to_thread(self._catalog.select, listing)
         current = await self._client.stream(self._stream.name)
-        # the servers report different times of creation, so only those from one leader can be compared
+        # If a client has deleted and recreated the stream, its creation time has changed. Each server reports a time of
+        # its own, so the comparison is valid only while the leader is the same.
         has_same_leader = current.cluster.leader == self._stream.cluster.leader
         if has_same_leader and current.created != self._stream.created:
             raise RequestFailed(RECREATED)

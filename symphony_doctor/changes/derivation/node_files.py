@@ -187,6 +187,7 @@ async def read_nodes(shells: Sequence[NodeShell], addresses: Mapping[str, str]) 
         reads = [tasks.begin(number, _read_node(shell)) for number, shell in enumerate(shells)]
         await tasks.done()
     nodes = [read.result() for read in reads]
+    # a container with a network of its own is reached by its container name, unless the user has specified a host
     specified_hosts = {**_hosts_of_containers(nodes), **addresses}
     is_one_machine = len({node.machine for node in nodes}) == 1
     if is_one_machine:
@@ -527,10 +528,9 @@ def _host_or_directory_name(node: NodeConfiguration) -> str:
 def _assign_given_names(nodes: Sequence[NodeConfiguration], names: Sequence[str]) -> list[str]:
     """Return the server names of all nodes: the primary keeps its own, and each other node gets one of ``names``.
 
-    A node gets the name that it has in its nats.config, else from --node, else as its host. The rest go in order.
-
-    A node gets such a name only if it is in ``names`` and still free. Each of the three sources is tried for all nodes
-    before the next, so that a weaker source cannot take a name away.
+    A node preferably gets the name that it already has, if that is among ``names`` and still free. First all nodes
+    are matched by the server_name in their nats.config, then by their name in --node, then by their host or
+    directory. The nodes that are left get the remaining names in order.
     """
     free_names = list(names)
     name_by_index = {0: nodes[0].server_name or "node1"}

@@ -25,10 +25,11 @@ def _turns(_loop: asyncio.AbstractEventLoop) -> asyncio.Lock:
 
 @asynccontextmanager
 async def first_election() -> AsyncIterator[None]:
-    """Take turns, among all accounts, with requests that give a single replica its first peers.
+    """Let only one task at a time run the block, in which it scales a stream or consumer up from a single replica.
 
-    Before 2.15 the replica asks for votes after as little as 50 ms (raft.go, CampaignImmediately). A peer that is still
-    creating other groups misses that, and the stream takes no writes until the next election, 4 to 9 s later.
+    Before 2.15 that replica asks its new peers for votes after as little as 50 ms (raft.go, CampaignImmediately). A
+    peer that is busy creating other Raft groups misses the request. The stream then takes no writes until the next
+    election, 4 to 9 s later. The next task waits at most ``_TURN_SECONDS`` for this one.
     """
     # one lock for all tasks of this event loop
     lock = _turns(asyncio.get_running_loop())

@@ -54,6 +54,7 @@ async def require_room_to_continue(context: JoinContext) -> None:
     copies = await _remaining_copies(context)
     size = await size_of(primary.shell, f"{primary.before.store}/jetstream")
     if shortage := await _shortage(copies, primary, size, record.streams, record.server_version):
+        # `saved` is the path of the primary's backup. Unless the new nodes inherit its store, the join makes a new one
         can_move_earlier_backup = record.saved and not record.inherits
         if can_move_earlier_backup:
             shortage += f". To make room, you can move the earlier copy {record.saved} to another disk"
@@ -70,7 +71,8 @@ async def _remaining_copies(context: JoinContext) -> list[_Copy]:
     primary = context.primary
     new_nodes_get_store = record.inherits
     copies = []
-    # a single instance may have run since an earlier backup, so it is copied again
+    # Without `new_nodes_get_store`, the primary is a single instance. It may have run since an earlier backup, so it is
+    # backed up again. Otherwise a backup is needed only in the phase RECORDED, which comes before it.
     needs_backup = not new_nodes_get_store or record.phase is Phase.RECORDED
     if needs_backup:
         backup_folder, _, _ = context.storage_backup_path(primary.before).rpartition("/")
@@ -82,7 +84,7 @@ async def _remaining_copies(context: JoinContext) -> list[_Copy]:
     if new_nodes_get_store:
         for node in context.others:
             path = f"{node.after.store}/jetstream"
-            # before this phase, the directory is the node's former store
+            # before the phase CONFIGURED, a directory at this path is the node's former store, and not the copy
             has_copy = record.phase is Phase.CONFIGURED and await node.shell.exists(path)
             if not has_copy:
                 partial_bytes = await size_of(node.shell, f"{path}{PARTIAL_SUFFIX}")

@@ -76,9 +76,11 @@ def outvoted_streams(streams: Iterable[StreamRecord]) -> list[NamedLoss]:
     """
     losses = []
     for stream in streams:
+        # `copies` has the last sequence of the stream on each server
         nodes_with_messages = sorted(server for server, sequence in stream.copies.items() if sequence)
         has_leader = stream.leader in stream.copies
         is_partly_empty = 0 < len(nodes_with_messages) < len(stream.copies)
+        # a mirror that its origin fills again loses nothing
         if has_leader or _is_refilled_by_origin(stream) or not is_partly_empty:
             continue
         sentence = (
@@ -149,7 +151,8 @@ def restart_losses(streams: Collection[StreamRecord], server: ServerState, clust
 def _memory_stream_losses(streams: Collection[StreamRecord], server: ServerState, cluster: str) -> Iterator[NamedLoss]:
     """Yield a loss for each memory stream that cannot be backed up, or whose backup lacks some acknowledgements."""
     for stream in streams_only_in_memory(streams):
-        # a work queue can be empty at this moment, and have messages at the next
+        # The last sequence decides, not the message count: a work queue can be empty now, and have messages a moment
+        # later.
         has_had_messages = bool(stream.last)
         refusal = memory_backup_refusal(stream, server, cluster) if has_had_messages else ""
         if refusal:
@@ -222,6 +225,8 @@ async def back_up_frozen_stream(client: JetStreamClient, stream: StreamRecord, p
         with failing_as(f"memory stream {stream.name} could not be restored after the restart"):
             await try_settings(client, config, is_clustered=False)
             await try_consumers(client, stream.name, [consumer.config for consumer in stream.consumers])
+            # the test needs room beside the original stream, so a lack of room does not show that the restore would
+            # fail
             with opened(path) as (head, file), ignoring(*NO_ROOM):
                 await try_archive(client, config, file, head.state)
 
@@ -234,6 +239,8 @@ async def restore_or_unfreeze(client: JetStreamClient, stream: StreamRecord, pat
     """
     info = await client.find_stream(stream.name)
     backup_end = last_sequence(path)  # None without a backup
+    # The stream is gone, or its name is held only by something that may be replaced: the join's placeholder, an unused
+    # stream, or an interrupted restore.
     if info is None or await _clear_for_restore(client, stream.name, info, path, backup_end):
         if backup_end is None:
             await create_again(client, stream)
@@ -243,6 +250,7 @@ async def restore_or_unfreeze(client: JetStreamClient, stream: StreamRecord, pat
         await _unfreeze(client, stream)
     elif info.state.last_seq < (backup_end or 0):
         return f"a client created stream {stream.name} again before it was restored. Its backup is {path}"
+    # the freeze has paused the durable consumers
     await _resume_durable_consumers(client, stream)
     return ""
 

@@ -55,6 +55,7 @@ def streams_that_must_survive(record: JoinRecord, streams: Iterable[StreamRecord
     A memory stream must survive only if it was backed up, or if its cluster keeps running. A stream whose loss the user
     has confirmed is omitted.
     """
+    # `grows` means that the join adds nodes to an existing cluster
     cluster_keeps_running = record.grows
     expected = []
     for stream in streams:
@@ -119,13 +120,15 @@ class Replication:
         differences = await self._scale_all(system)
         if not self._failed:
             return differences
-        # a 2.10 server sometimes joins no stream's Raft group after its start
+        # A 2.10 server sometimes joins no stream's Raft group after its start, and then needs a restart. `is_member`
+        # marks the nodes that were in the cluster before the join.
         late_nodes: set[str] = set()
         for stream in await context.streams(system):
             late_nodes.update(stream.late)
         for node in context.others:
             is_late_new_node = node.name in late_nodes and not node.is_member
             if is_late_new_node and await context.restart(system, node, "its replicas are late"):
+                # wait until the restarted node is back in the meta group
                 await context.members(system)
                 return await self._scale_all(system)
         return differences
@@ -205,7 +208,9 @@ class Replication:
             except RepairRefused as error:
                 return str(error)
             except (RepairFailed, RepairUncertain) as error:
+                # this makes `run` restart a new node whose replicas are late, and scale again
                 self._failed = True
+                # the count can have changed despite the failure, so ask the server
                 with suppress(RepairFailed):
                     replicas[stream] = (await ledger.account.stream(stream)).replicas
                 return str(error)

@@ -63,10 +63,12 @@ class Join:
         context = self.context
         async with context.system() as system:
             await context.members(system)
+            # this does something only for a join that an earlier release began
             await earlier_joins.create_memory_streams(context, system)
             differences = await self.replication.run(system)
             await context.remove_keys(system, len(context.nodes))
         if self.record.grows:
+            # the result names the members whose restart was refused, and which so still run with their former routes
             self.outdated = await load_routes(context)
         self.record.lost += differences
         if not self.record.lost:
@@ -141,6 +143,7 @@ class Join:
                 await context.note(node_index, raft_folder, backup_path)  # for an undo
             else:
                 await self._take_over_accounts(node_index, node)
+                # clients can have created streams on this node since an earlier attempt, and the new state lacks them
                 await self._move_new_streams_aside(node)
             await write_state(node.shell, raft_folder, meta_state, backup_path)
             if node is primary:
@@ -175,6 +178,7 @@ class Join:
                         f"clients keep changing stream {error} or its consumers, and the store is encrypted. Stop "
                         "these clients during the join"
                     ) from None
+                # this marks the report as unusable, so the next attempt starts the primary for a new one
                 record.digests = None
             else:
                 require_all_recorded(primary.name, metafiles, record.streams)
@@ -208,6 +212,7 @@ class Join:
             digests_before_report = digests(await read_metafiles(primary.shell, primary.before.store, is_running=True))
             reported = {stream.key: stream for stream in await context.streams(system, (context.server_name,))}
             # memory streams that an interruption has lost stay in the record, to be recreated
+            # (`record.saved` shows that an earlier attempt has stopped the primary and copied its storage)
             lost_from_memory = [
                 stream
                 for stream in record.streams
@@ -216,7 +221,8 @@ class Join:
             record.streams = tuple(
                 _with_only_replica_on(primary.name, stream) for stream in (*reported.values(), *lost_from_memory)
             )
-            # the report is usable only once the memory streams are backed up
+            # The digests mark the report as usable. Leave them unset until the memory streams are backed up, so that a
+            # join which is interrupted in between asks for a new report.
             record.digests = None
             await context.back_up_memory_streams(system, primary.network.cluster_name, 1)
             record.digests = digests_before_report
@@ -271,6 +277,7 @@ class Join:
             await context.in_accounts(system, sample, look_up, len(context.nodes), skipped=lambda _: None)
             if any(lookups):
                 return
+            # streams were looked up, and the cluster knows none of them
             if lookups:
                 state = await context.state(system)
                 raise JoinFailed(f"NATS {state.version} ignored the first state of the cluster")
@@ -339,10 +346,11 @@ class Join:
             context.save()
 
     async def _restore_quorum(self) -> None:
-        """Give the nodes that replace lost ones the accounts and the storage of the primary, which knows all streams.
+        """Give the nodes that replace a lost majority the accounts and the storage of the surviving primary.
 
-        The primary is stopped and backed up first. A continued join skips the phases that are complete. The new
-        nodes get their configuration last, because a node that can start without the data could outvote the primary.
+        The steps are: stop all nodes, back up the primary's storage, give each new node the account JWTs, copy the
+        storage to it, and write the configuration files. A continued join skips the phases that are complete. The
+        files come last, because a node that can start without the data could outvote the primary.
         """
         context = self.context
         await context.stop(context.others)
@@ -409,7 +417,7 @@ class Join:
         new paths, and their backups are recorded for an undo.
         """
         backup_by_path = {path: self.context.kept(path) for path in (node.before.accounts, node.after.accounts)}
-        # a store can be a separate disk
+        # a store can be a separate disk, so only its jetstream directory is moved, to a backup path of that store
         backup_by_path |= {
             f"{layout.store}/jetstream": f"{self.context.storage_backup_path(layout)}/jetstream"
             for layout in (node.before, node.after)
@@ -417,6 +425,7 @@ class Join:
         for path, backup_path in backup_by_path.items():
             await self.context.note(node_index, path, backup_path)
             await self._move_aside(node, path, backup_path)
+        # if the node is to get a copy of the primary's store, a marker file prevents its start until that is complete
         await self._renew_marker(node_index, node)
         primary = self.context.primary
         if await primary.shell.exists(primary.before.accounts):
@@ -434,9 +443,10 @@ class Join:
         gets_primary_store = self.record.inherits
         if not gets_primary_store and not await node.shell.exists(path):
             return
+        # record the path and the place of its backup before any change, so that an undo can reverse it
         recorded_backup = self.context.kept(path)
         await self.context.note(node_index, path, recorded_backup)
-        # a repeated step finds its own marker, which an undo must not restore
+        # If an interrupted run of this join wrote the marker, it gets no backup: an undo must not bring it back.
         is_from_this_join = PathBackup(node_index, path, recorded_backup, is_new=True) in self.record.kept
         backup_path = "" if is_from_this_join else recorded_backup
         await files.make_directories(node.shell, node.after.store)

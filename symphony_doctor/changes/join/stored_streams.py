@@ -35,7 +35,11 @@ async def stored_streams(node: NodeConfiguration) -> set[_Key]:
 
 
 async def require_all_served(primary: PlannedNode, streams: Collection[StreamRecord]) -> None:
-    """Raise ``InputError`` unless the primary's disk has exactly these ``streams``, and their accounts have JWTs."""
+    """Raise ``InputError`` if the join would lose a stream of the primary, whose server reports ``streams``.
+
+    That happens if a served file stream is not on its disk, if the account of a stored stream has no JWT, or if the
+    disk has a stream that the server does not serve.
+    """
     store = primary.before.store
     stored = await stored_streams(primary.before)
     if missing := [stream.name for stream in streams if stream.is_file and stream.key not in stored]:

@@ -46,6 +46,8 @@ class DryRun:
             for path in files:
                 await self._require_replaceable(typed_step.node or "", path)
         await require_feasible(steps, self._action_io, self._cluster)
+        # A node whose name, system account or store the steps change can lose streams at its next start. `self.start`
+        # starts nothing: it checks that the node has room for a copy of those streams.
         changed_nodes = changed_in_place(steps)
         for name in sorted(changed_nodes):
             await self.start(name, is_changed=True, changed_with=changed_nodes)

@@ -39,6 +39,7 @@ def foreign_answers(
     if len(peer_ids) < group_size:
         return {}  # any server may be one of the unknown peers
     outsiders = _outsiders(all_files, all_answers, listings, peer_ids)
+    # without a known meta group, the outsiders may really be the cluster, and the accepting servers the foreign ones
     if not group_size and _may_be_most_of_cluster(outsiders, all_answers):
         return {}
     if _accepting_ids(all_answers):
@@ -150,10 +151,11 @@ def without_foreign_addresses(
     probes: Mapping[str, Evidence[RouteGreeting]],
     foreign: Mapping[str, ServerAnswers],
 ) -> RouteMap:
-    """Remove the addresses of ``foreign`` servers from those at which a further node is expected.
+    """Remove the addresses of servers of another cluster (``foreign``) from those at which a further node is expected.
 
-    The greeting at an address decides. Without one, the address is taken for foreign if it is listed by a node that has
-    connected to a foreign server on its own.
+    ``probes`` has the greeting of each route address, whose server ID decides. If a node's configured routes have
+    connected it to a foreign server, one of the addresses in its nats.config must be that server's. So each of them
+    that shows no server ID is taken for foreign.
     """
     if not foreign:
         return routes

@@ -274,6 +274,7 @@ def _behind_origin(
         fix = "Write it again in the origin, and compare the limits of both streams"
     else:
         fix = "Check the imports and the limits of the copy. Until it has caught up, read from the origin"
+    # the fault is certain only if the bucket's leader has answered, because a follower can merely be behind
     return fault_note(title, fix, detail, is_sure=entry.is_from_leader)
 
 

@@ -128,7 +128,10 @@ def _how_to_see_pulls(context: RequestContext) -> str:
 
 
 def _has_delivered_nothing(context: RequestContext, consumer_name: str) -> bool:
-    """Tell whether a consumer has the same time of its last delivery before and after `--listen`."""
+    """Tell whether a consumer has delivered nothing during `--listen`; false if that is unknown.
+
+    It has if the time of its last delivery is the same in the observations before and after.
+    """
     if context.live.listened is None:
         return False
     wanted = (context.complaint.account, context.complaint.stream, consumer_name)

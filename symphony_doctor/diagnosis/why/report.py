@@ -83,6 +83,7 @@ def to_document(result: WhyResult) -> str:
         "old_release": result.old_release if shows_old_release else None,
         "next_command": shell_line(*next_command) if next_command else None,
     }
+    # escape `##`, because CI systems obey `##[command]` in any output
     return without_commands(json.dumps(document, indent=2)) + "\n"
 
 
@@ -122,7 +123,8 @@ def _layouts(result: WhyResult, width: int, *, verbose: bool) -> Iterator[tuple[
     link_names = _links_by_state(result, width, shows_events=False)
     yield link_names, short_conclusion
 
-    # without the next step. If only that step can show the cause, without the count of other problems instead
+    # The last form omits the next step. But if that step is `--listen`, which alone can show the cause, it stays, and
+    # the count of other problems is omitted instead.
     if result.answer.asks_to_listen:
         shortest_result = replace(result, other_problems=0)
     else:
@@ -313,6 +315,7 @@ def _conclusion(result: WhyResult, width: int, *, verbose: bool, is_short: bool 
         page.problems(shown_problems, verbose=verbose)
     page.blank()
 
+    # some nodes are unread, and the first problem has neither a `fix` nor a remedy that reads them
     should_read_nodes = problems and report.next_reads_nodes and _gains_from_more_nodes(problems[0])
     if should_read_nodes:
         page.next_step(NextStep("Before a repair, read all nodes", shell_line(*report.next_command)))

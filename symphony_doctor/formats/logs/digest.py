@@ -265,10 +265,12 @@ class LogDigest:
         """Add the lines that matter for the timeline to the histories of their services."""
         for line_start, raw, fragment in history_lines(data):
             line = read_line(raw, self._clock)
-            # a full digest reads the lines that identify the server elsewhere, but a mere history needs them too
+            # With `only_history`, no other pass reads the lines that say which server wrote the log, so apply them
+            # here.
             if self._only_history and fragment in _IDENTIFYING_FRAGMENTS:
                 self._read_matching_line(data, line_start, raw, self._file)
-            # a panic has no time of its own, and that of the line before it can be hours old
+            # Skip a line without a time, such as a panic. The time of the line before it is no substitute: it can be
+            # hours old.
             if line.at is None:
                 continue
             fact = read_fact(line.message)
@@ -436,7 +438,8 @@ class LogDigest:
         if not first_start_alone:
             return
         this_start = self._lines_of_start(data, ready_offset)
-        # a new meta group knows none of the streams, whenever they were created
+        # A new meta group knows none of the streams, so it deletes them all, and not only those created outside the
+        # cluster.
         if this_start is None or service.new_meta_group:
             return
         new_streams = sorted(stored_streams(this_start) - stored_streams(first_start_alone))

@@ -194,7 +194,11 @@ def _line_number(content: bytes, offset: int) -> int:
 
 
 def _lines_with(content: bytes, text: str, name: str) -> Iterator[int]:
-    """Yield the numbers of the first lines in which a text stands shortly after a name. An empty name always fits."""
+    """Yield the numbers of the lines that have ``text`` shortly after ``name``, at most ``_MAX_PLACES`` of them.
+
+    This locates a suspected secret, such as the value in ``password=abc``. With an empty name, any line with the
+    text counts.
+    """
     encoded_text = text.encode("utf-8", "replace")
     encoded_name = name.encode("utf-8", "replace")
     line_number = 1

@@ -609,10 +609,12 @@ def _service(name: str, service: Mapping[str, Any], expand: _Expand, source_file
         ports=tuple(dict.fromkeys(_published_ports(service, expand))),
         names=_host_names(name, service, expand),
         directory=expand(service.get("working_dir")),
+        # the command, as separate arguments
         words=command,
         values=tuple(_expand_or_empty(value, expand) for value in environment_values),
         env_files=tuple(_env_file(entry, expand) for entry in _as_list(service.get("env_file"))),
         host_network=expand(service.get("network_mode")) == "host",
+        # names and values as written, without interpolation; `values` above has the interpolated values
         environment=tuple(_variables(service)),
         labels=tuple(_labels(service, expand)),
         exposed=frozenset(_container_ports(service, expand)),

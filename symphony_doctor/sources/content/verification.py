@@ -75,10 +75,13 @@ async def with_stored_copies(
     if not request.read_data or not nodes:
         return list(nodes)
     effort = VerificationEffort(request.verification, request.control.progress)
+    # the time for which the verifier may make no progress; `verify` (`is_requested`) allows more than a diagnosis
     seconds = max(request.seconds, _MAX_STALL_SECONDS) if effort.is_requested else request.seconds
     stores = {node.place: _block_files(node, hosts, effort, seconds) for node in request.directories}
     verifier = _StoreVerifier(nodes, seen, stores, request.verification, effort, redact)
     verify = partial(_run_until_stalled, verifier, effort, seconds)
+    # `do` shows the activity while it runs. Its result, a timeout or the user's interrupt, becomes the reason for each
+    # replica that is still unverified
     why_unfinished = await request.control.do("stores", "verifying messages", 0.0, verify, lambda missing: missing)
     return [replace(node, stored_copies=verifier.result(node, why_unfinished)) for node in nodes]
 
@@ -121,6 +124,7 @@ def _block_files(node: NodeDirectory, hosts: NodeHosts, effort: VerificationEffo
         """Send one request to the host, and wait for its response."""
         if remote.without_shell is not None:
             return Missing.of(Reason.NOT_READ, node.place, "has no shell. Use --node with the directory of its volume")
+        # this records progress, and raises if the verification was stopped
         effort.spend("", 0)
         try:
             answer = asyncio.run_coroutine_threadsafe(remote.exchange(lines, Deadline.when_stalled(seconds)), loop)
@@ -130,6 +134,7 @@ def _block_files(node: NodeDirectory, hosts: NodeHosts, effort: VerificationEffo
         except UnreachedError as error:
             return error.missing
 
+    # for blocks below this size, the host sends the digest with the listing, which saves a round trip for each
     digest_limit = _MAX_BYTES_WITH_DIGEST if effort.is_requested else _MAX_BYTES_IN_DIAGNOSIS + 1
     return RemoteBlocks(ask, digest_limit)
 
@@ -221,8 +226,11 @@ class _StoreVerifier:
                 f"{store}/{directory.account}/streams",
                 directory.config,
                 state,
+                # a process runs on this directory, so it is not a copy that was made earlier
                 is_live=_is_known_to_run(node),
+                # the leader counts this replica as up to date
                 is_current=server in _current_servers(leader_state),
+                # other nodes run, and this one does not
                 is_left_behind=is_any_up and server is None,
             )
             self._replicas_by_stream.setdefault(key, []).append(replica)
@@ -271,6 +279,7 @@ class _StoreVerifier:
             for start in range(0, len(keys), _STREAMS_PER_LISTING):
                 batch = keys[start : start + _STREAMS_PER_LISTING]
                 names = [name for _, name in batch]
+                # no bytes are read; this shows the progress, and raises if the verification was stopped
                 self._effort.spend(names[0], 0)
                 for key, listing in zip(batch, files.listings(folder, names), strict=True):
                     listings[place, key] = listing
@@ -285,6 +294,7 @@ class _StoreVerifier:
         first_readers = self._readers(key, listed)
         if not first_readers:
             return
+        # both passes share the set of the blocks whose checksums are known to match
         intact_blocks: set[tuple[int, int]] = set()
         comparison = ContentComparison(first_readers, self._effort, intact_blocks)
         first_faults = comparison.run()
@@ -294,6 +304,7 @@ class _StoreVerifier:
             second_readers = self._readers_after_pause(key, first_readers)
             if not second_readers:
                 return
+            # `doubted` are the blocks with a finding in the first pass. The second pass always computes their checksums
             comparison = ContentComparison(second_readers, self._effort, intact_blocks, comparison.doubted)
             faults = comparison.run()
 
@@ -321,12 +332,14 @@ class _StoreVerifier:
         """
         _, stream = key
         max_bytes = _MAX_BYTES_IN_DIAGNOSIS
+        # A rebuilt index together with a missing block suggests lost messages, which is worth a longer read.
         if key in self._reindexed and _is_block_missing(listing for _, listing in listed):
             max_bytes = _MAX_BYTES_WITH_MISSING_BLOCK
         readers = []
         for replica, listing in listed:
             if isinstance(listing, Missing):
                 self._results[replica.place][key] = StoredCopy(*key, unverified=listing)
+            # `_verification` holds the options of `verify`, which has no size limit; it is None in a diagnosis
             elif self._verification is None and _total_bytes(listing) > max_bytes:
                 self._results[replica.place][key] = StoredCopy(*key, unverified=_too_large(stream))
             else:
@@ -417,6 +430,7 @@ def _why_incomplete(
     """
     if reader.failure is not None:
         return reader.failure
+    # `is_unconfirmed`: the checksums of some block were not computed, and no other node has an identical block
     if reader.is_unconfirmed and compared_count == 0:
         return _too_large(stream)  # neither checksums nor another replica have confirmed its blocks
     if not comparison.is_complete and not has_faults:

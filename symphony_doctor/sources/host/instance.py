@@ -170,6 +170,7 @@ def _unit_of(node: NodeDirectory, machine: Machine, running_units: set[str]) -> 
     def rank(unit: SymphonyUnit) -> tuple[int, ...]:
         """Return the criteria for a unit, the most important first. Greater is more likely."""
         has_usual_name = unit.name == "symphony"
+        # how surely the unit's directories lead to this node: it names them, or they are only assumed
         claim = _unit_claim(unit, node, machine)
         return (
             unit.name in running_units,
@@ -256,13 +257,17 @@ def _judge_directories(named: Sequence[Path], assumed: Sequence[Path], node: Nod
     directories = (*named, *assumed)
     with_configuration = [directory for directory in directories if has_configuration(directory, machine)]
     same_as_node = _directories_of_node(directories, node, machine)
+    # the directories that are the node's own, whether or not they have a configuration; none for a container
     matches_without_files = same_as_node if node.container is None else []
     deciding = next(iter(with_configuration), None)
 
+    # the command names the directory with the configuration: that is this node's or another node's
     if deciding is not None and deciding in named:
         return _Claim.NAMED if _has_config_of(node, deciding, same_as_node, machine) else _Claim.OTHER
+    # the command names the node's directory, although that may have lost its files
     if not set(matches_without_files).isdisjoint(named):
         return _Claim.NAMED
+    # only an assumed directory can still lead to the node, which is weaker evidence
     if deciding is None:
         is_assumed = bool(matches_without_files)
     else:

@@ -52,6 +52,7 @@ async def with_logs(
     if not request.read_logs:
         return without_logs(files, _NO_LOGS)
     results, given_logs = await _read_all_logs(request, nodes, files, hosts, mask)
+    # mark each logged failure whose cause has been removed since, such as an error in a file that was edited later
     corrected_logs = await asyncio.gather(
         *(
             with_corrections(result.logs, node, node_files, hosts, request.deadline())
@@ -64,6 +65,7 @@ async def with_logs(
         replace(node_files, log=_only_since(logs, since))
         for node_files, logs in zip(files, corrected_logs, strict=True)
     ]
+    # if the caller also wants the text of the logs (`request.keep_log`), tell it where each can be read
     for node, node_files, result in zip(nodes, files_with_logs, results, strict=True):
         _keep_logs(request, node, node_files, result.outputs, hosts)
     return files_with_logs, [replace(given, logs=_only_since(given.logs, since)) for given in given_logs]
@@ -126,8 +128,10 @@ async def _read_within_limits(
     request.costly_logs.pop(node.place, None)
     if read.is_costly:
         request.costly_logs[node.place] = read
+    # `limits.silent` is the time for which a log may deliver nothing; a read that takes so long counts as slow
     if slow_read is None and time.monotonic() - began_at >= limits.silent:
         request.slow_logs[node.place] = SlowLog(time.monotonic(), _has_timed_out(result.logs))
+    # if the read has timed out, replace the connection, so that the node's other files can still be read
     if was_connected:
         await hosts.abandon_read(node.place)  # a log that has timed out must not cost the node its connection
     return result
@@ -168,6 +172,7 @@ async def _read_node_logs(
     outputs = Outputs({})
     deadline = Deadline.when_stalled(limits.silent, request.seconds + limits.output)
     since = request.history_since
+    # a Compose service has its files on the host, but its output in the container named `output_of`
     host = docker_host(node.container.output_of) if node.container and node.container.output_of else node.host
     if isinstance(host, ContainerHost) and not _has_log_file(files):
         from symphony_doctor.sources.logs.containers import collect_output  # noqa: PLC0415 - rarely needed
@@ -184,10 +189,12 @@ async def _read_node_logs(
     logs = await log_files.collect_node_log(base, config, mask, deadline, hosts.files(node), since=since)
     if not isinstance(files.instance, Seen):
         return _NodeLogs(logs, outputs)
+    # `since` is set for a timeline, which also shows the servers that the kernel has killed
     if files.instance.value.unit or since is not None:
         read_journald = _journald_reader(request, node, hosts, mask, limits, outputs)
         wants_kernel_kills = since is not None and not isinstance(node.host, ContainerHost)
         logs = await _with_journald(logs, files, read_journald, wants_kernel_kills=wants_kernel_kills)
+    # mark the logs as read on the real host: unlike in a copy, a lack of new lines is then evidence
     return _NodeLogs(_as_original(logs), outputs)
 
 

@@ -103,6 +103,7 @@ class Session:
         cached = self._cached_paths
         if cached is not None:
             is_recent = time.monotonic() - cached.tested_at < PATHS_LIFETIME
+            # a public address that was reached and then failed; one that cannot be reached from here does not count
             has_broken_path = any(
                 path.failure is not None and path.is_public and not path.is_unreachable for path in cached.paths
             )

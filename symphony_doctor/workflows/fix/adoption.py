@@ -52,6 +52,7 @@ async def restore_for_fix(change: ConfirmedChange, action_io: ActionIO, names: S
     """
     session = change.session
     unassigned = Prediction(session.cluster).unassigned
+    # the restore needs the system account, and a login to each account that has such streams
     key = _plan_system_key(session, names)
     accounts = {stream.account for stream in chain.from_iterable(unassigned.values())}
     _require_logins(session, accounts)
@@ -80,6 +81,7 @@ def _plan_system_key(session: ChangeSession, starting: Sequence[str]) -> KeyPlan
         if isinstance(key, Refusal):
             raise RepairRefused(key.reason)
         return key
+    # the doctor is not logged in yet, but has credentials or a seed of the account, and so needs no new key
     if session.access.has_key(account, cluster):
         return None
     raise RepairRefused("no access to the system account. Use --system-key, or --creds FILE")
@@ -137,8 +139,10 @@ async def _keep_and_start(
     shells = session.shells
     for name in unassigned:
         await action_io.node(name).control("stop")
+    # observe again, because a server can create and delete streams until it stops
     unassigned = _unassigned_after_stop(unassigned, await session.observe())
     try:
+        # before any store changes, test that the streams can be restored, and that each node has room for their copy
         export = await _require_restorable(session, unassigned)
         for name in unassigned:
             await change.examine(shells[name], Operation.START)
@@ -149,6 +153,8 @@ async def _keep_and_start(
         advice = f"Nothing was deleted. Do not start {join_names(unassigned)} yet; {repair_advice()}"
         raise NotDoneError(f"{error}. {advice}") from None
 
+    # If the nodes do not all have every message of a stream, a client that creates it again could get a short replica
+    # as the leader. So such a stream leaves the stores, and stays only in the restore points.
     await _remove_uneven_streams_from_stores(session, unassigned, export)
     around_start = adding_key(change, key) if key else nullcontext()
     async with around_start:

@@ -206,11 +206,13 @@ class Planner:
 
         key = self._plan_key(full_plan, permits)
         node_repairs = tuple(planned for planned in full_plan.plan.steps if _repairs_node(planned))
+        # `is_extra` means that the key needs a restart which the plan does not have anyway
         comes_with_planned_start = isinstance(key, KeyPlan) and not key.is_extra
         if node_repairs and not comes_with_planned_start:
             # no other node may restart for the key before these are repaired; the next round plans it again
             return _only_node_repairs(name, report, full_plan, node_repairs)
         if isinstance(key, KeyPlan):
+            # `pauses` means that the restart for the key interrupts writes, which needs a permit of its own
             key_permits = {Permit.SYSTEM_KEY, Permit.ALLOW_PAUSE} if key.pauses else {Permit.SYSTEM_KEY}
             return replace(full_plan, key=key, permits=full_plan.permits | key_permits)
 
@@ -244,9 +246,11 @@ class Planner:
         restart that is certain.
         """
         starting = _nodes_started_anyway(whole_plan)
+        # the nodes that may restart for the key; those of findings that cannot be judged yet are avoided
         shells = self._shells_for_key_restart(whole_plan.deferred)
         candidates = [name for name in starting if name in shells]
-        # ``None`` forbids a restart that pauses the cluster; to plan one, ``plan_key`` must know the lost nodes
+        # `lost` are the nodes that will never return: those of --lost, and the pods that a scaling down has dropped.
+        # Given these, `plan_key` may as a last resort plan a restart that pauses writes. With None, it may not.
         lost = None
         if Permit.ALLOW_PAUSE in permits:
             lost = (*self._options.lost, *(pod.node for pod in dropped_pods(self.cluster)))
@@ -308,7 +312,8 @@ class Planner:
                 restarts = self._plan_restarts(plan.steps, waiting, open_roots, permits, tried)
 
         if not self._options.lost:
-            # with --lost, the user sees all refusals
+            # Hide the refusal of an action if a restart repairs its finding anyway. With --lost, the user sees all
+            # refusals.
             plan = _without_needless_refusals(plan, restarts)
         needed_permits = self._needed_permits(plan, restarts, deferred, keyless_accounts)
         return WholePlan(
@@ -368,10 +373,12 @@ class Planner:
         for restart in restarts:
             if restart.is_possible:
                 permits.update(restart.permits)
+        # the repair of a deferred finding about an account may have to log in to that account
         if keyless_accounts or any(reported.finding.subject.account for reported in deferred):
             permits.add(Permit.TEMPORARY_KEYS)
         if deferred or any(planned.step.stops for planned in plan.steps):
             permits.add(Permit.RESTART)
+        # an action that works in all accounts can need a key for the system account and for any other
         if any(self.actions[planned.step.action].uses_all_accounts for planned in plan.steps):
             permits.update(_KEY_PERMITS)
         return permits
@@ -435,8 +442,8 @@ class Planner:
         nodes = set()
         for reported in roots:
             for remedy in proposals(reported, self._options.value_of):
-                # only the planned remedy counts; the default "" matches no remedy, not even one whose action is
-                # ``None``
+                # Skip all remedies but the one whose action is planned. Without a planned action the default is "", and
+                # not None, because None would match the remedies that have no action.
                 if remedy.action != action_by_finding.get(reported.id, ""):
                     continue
                 for step in remedy.procedure:
@@ -452,6 +459,7 @@ class Planner:
         Within each, the nodes that others rely on come last, and the name breaks ties. A ``renamed`` node, whose
         server_name the plan changes, does not count as relied on. A node that is not in ``operations`` is restarted.
         """
+        # these nodes are down, and have lost their store
         empty_nodes = nodes_without_data(self.cluster)
 
         def sort_key(name: str) -> tuple[bool, bool, bool, str]:
@@ -485,9 +493,11 @@ class Planner:
                 used_permits.add(Permit.ALLOW_PAUSE)
                 costs.append(replace(refusal, advice="").sentence)
             elif refusal.ground is RefusalKind.MEMORY and name in self._gate.stopping((name,)).down:
-                # a server that hangs keeps its memory if it can be resumed
+                # The server is down but still has data in memory, so it hangs. The data is lost only if it cannot be
+                # resumed.
                 losses_unless_resumed = refusal.items
             elif refusal.ground is RefusalKind.MEMORY and self._gate.stopping((name,)).loses_only_positions:
+                # only the positions of consumers are lost, and no message, so the user can confirm this loss
                 losses = refusal.items
             elif refusal.ground not in waived:
                 remaining_refusals.append(refusal.sentence)
@@ -506,6 +516,7 @@ class Planner:
             permits=frozenset(used_permits),
             losses=losses,
             losses_unless_resumed=losses_unless_resumed,
+            # the effects of a stalled Kubernetes rollout, which continues once this node is back
             consequences=rollout_after_start(self._gate.cluster, name),
         )
 
@@ -521,6 +532,7 @@ def _only_node_repairs(
     return WholePlan(
         RepairPlan(name, node_repairs, ()),
         permits=full_plan.permits | {Permit.SYSTEM_KEY},
+        # the findings that the full plan repairs need no further step in this round
         covered=full_plan.repaired,
         foreseen=tuple(reported for reported in report.roots if reported.id in later_ids),
         foresees_key=True,

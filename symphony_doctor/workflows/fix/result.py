@@ -54,6 +54,8 @@ async def report_result(
     """
     report = await _with_next_commands(report, session, progress, actions)
     has_failed = was_aborted or _has_failed(progress, report)
+    # Nothing has changed, so no new diagnosis is needed. Return the whole report only if `fix` had nothing to do,
+    # because a person then needs its findings.
     if shown and not progress.has_changed:
         if _needs_full_report(session, progress, report):
             return RepairResult(report, shown=report, has_failed=has_failed)
@@ -73,6 +75,7 @@ async def report_result(
     elif hides_some_checks and progress.has_changed and progress.may_restart:
         # the start of a node can cause errors that no selected check finds
         await _print_unselected_errors(session, progress, actions, chosen)
+    # after steps or permitted restarts, list what is left to do by hand
     if progress.outcomes or progress.may_restart:
         session.dialogue.notify(manual_tasks_text(shown_report, is_shown=bool(shown), width=session.dialogue.width))
     return RepairResult(report, shown=shown_report, has_failed=has_failed)
@@ -140,11 +143,13 @@ def _restart_command(session: ChangeSession, nodes: Sequence[str], actions: Mapp
     nodes = [node.name for node in cluster.nodes if node.name in nodes and not dropped_settings(cluster, node)]
     if not nodes:
         return ()
+    # plan each restart with all permits, only to learn which of them it uses
     planner = planner_for(session, actions)
     permits: set[Permit] = set()
     for name in nodes:
         restart = planner.restart(name, Operation.RESTART, frozenset(Permit))
         permits.update(restart.permits)
+    # the command `restart` needs no option that permits a restart
     flags = (*Permit.options(permits - {Permit.RESTART}), *session.options.service_options)
     return ("symphony-doctor", "restart", *nodes, *flags, *session.request.options)
 

@@ -159,6 +159,7 @@ class KeyWriter(LiveBucket, frozen=True):
         with writing(undo_file(record)) as handle:
             await for_each(partial(self._save_for_undo, handle), keys, self.at_once)
         record.began({"keys": len(keys)})
+        # objects are restored one at a time, and keys in batches; `at_once` limits the concurrent requests
         batch_size = 1 if self.bucket.has_objects else 4 * self.at_once
         with comparison.archive() as archive:
             for start in range(0, len(keys), batch_size):
@@ -220,6 +221,7 @@ class KeyWriter(LiveBucket, frozen=True):
             for offset in range(0, len(chunk), limit):
                 await self.client.deliver(chunk_subject, object, chunk[offset : offset + limit])
                 piece_count += 1
+        # check the digest before the caller writes the description, which makes the chunks visible as an object
         computed = f"SHA-256={base64.urlsafe_b64encode(digest.digest()).decode()}"
         if info.digest and _comparable_digest(info.digest) != _comparable_digest(computed):
             raise RequestFailed("Its saved content does not match its digest. Choose another backup with --at")
@@ -293,10 +295,12 @@ class KeyWriter(LiveBucket, frozen=True):
         Return ``None`` if an object vanishes while the objects are read: it may have been renamed, and still use its
         chunks.
         """
+        # each object has a description: the last message on its subject. Its sequence is 0 if that message is gone
         object_subjects = await self.subjects(f"{self.bucket.prefix()}>")
         descriptions = await for_each(self.last, object_subjects, self.at_once)
         if any(description.seq == 0 for description in descriptions):
             return None
+        # the chunks of an object have the subject $O.BUCKET.C.NUID, with the ID from its description
         chunk_prefix = self.bucket.prefix("C")
         in_use = set()
         for description in descriptions:
@@ -312,12 +316,14 @@ class KeyWriter(LiveBucket, frozen=True):
         """
         step_id = record.template.step
         failures = dict[str, str]()
+        # the undo file has a line for each key, with the message that the key had before the restore
         with undo_file(record).open("rb") as file:
             while batch := [msgspec.json.decode(line, type=StoredStreamMessage) for line in islice(file, self.at_once)]:
                 changes = await self._changes_since(batch)
                 if changes:
                     await self._require_room_to_revert(changes)
                     await for_each(partial(self._revert, step_id, failures), changes)
+        # the objects have their former content again, so the chunks that the restore uploaded are no longer used
         await self.remove_orphaned_chunks([step_id])
         return {self.bucket.name(subject): reason for subject, reason in failures.items()}
 
@@ -350,6 +356,7 @@ class KeyWriter(LiveBucket, frozen=True):
         errors are raised.
         """
         former, current = change
+        # the sequence 0 means that the key had no message before the restore
         if former.seq:
             headers = former.hdrs
             data = former.data

@@ -180,14 +180,15 @@ def with_starts(config: Config, starts: Mapping[int, int]) -> Config:
 async def remove_starts(
     client: JetStreamClient, config: Config, starts: Mapping[int, int], *, is_new_server: bool
 ) -> Config:
-    """Wait until the sources of a stream have used their temporary start sequences, and then remove those.
+    """Wait until the sources of a stream have reached their temporary start sequences, and then remove those.
 
     ``starts`` has the sequences by the index of a source, and ``config`` is the stream's configuration without them.
-    The wait also ends at a timeout, or if the remaining sources have nothing to copy twice in a row.
+    The wait also ends at a timeout, or if the remaining sources have nothing to copy twice in a row. Return the
+    configuration that was set.
 
-    NATS 2.15 (``is_new_server``) needs a start until a message arrives, so there an unreached one stays. An older
-    server would go back to it whenever the stream is empty, so there all are removed. Return the configuration that
-    was set.
+    NATS 2.15 (``is_new_server``) knows a source's position only once a message has arrived from it. So there, a
+    source that has not reached its start sequence keeps it. An older server would copy from the start sequence again
+    whenever the stream is empty, so there all start sequences are removed.
     """
     unreached = dict(starts)
     was_idle = False
@@ -223,7 +224,8 @@ async def wait_until_filled(client: JetStreamClient, mirror: str, last_seq: int,
         info = await client.stream(mirror)
         has_progressed = info.state.last_seq > copied_seq
         if has_progressed:
-            # a server repeats a lost request to the origin after 35 s
+            # If a server's request to the origin is lost, it repeats that only after 35 s, so allow more time than
+            # that.
             attempt.extend(5 * _CONTACT_SECONDS)
         if has_progressed or not _is_idle(info.mirror or {}):
             copied_seq = info.state.last_seq

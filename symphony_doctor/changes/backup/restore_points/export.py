@@ -176,6 +176,7 @@ def _export_stream(
     # a replica is covered if it has no message that would be lost with it; any other one is a second copy
     covered = {place: replica for place, replica in replicas.items() if replica is best or best.covers(replica)}
     export.second_copies += [(place, key) for place in files if place not in covered]
+    # the number of replicas that have exactly the messages of the snapshot
     export.complete_copies[key] = sum(replica.sequences == best.sequences for replica in covered.values())
     consumer_sources = _consumer_sources(covered.values())
     # the subfolders of the snapshots are numbered
@@ -205,6 +206,7 @@ def _consumer_sources(replicas: Iterable[ReplicaFiles]) -> dict[str, ReplicaFile
     best_progress: dict[str, tuple[int, ...]] = {}
     for replica in replicas:
         for name, consumer in replica.consumers.items():
+            # the higher acknowledged sequence wins, then the higher delivered one, then fewer unacknowledged messages
             progress = (consumer.acknowledged, consumer.delivered, -consumer.pending)
             if progress > best_progress.get(name, ()):
                 best_progress[name] = progress
@@ -229,7 +231,7 @@ def _write_snapshot(
         size = file.tell()
 
     messages = len(replica.sequences)
-    # after a crash, the files do not show the messages that this limit has removed
+    # After a crash, the files can still list messages that max_msgs has removed, so cap the count at that limit.
     if replica.config.get("max_msgs", 0) > 0:
         messages = min(messages, replica.config["max_msgs"])
     first_time, last_time = (datetime.fromtimestamp(seconds, UTC) for seconds in replica.times)
@@ -251,11 +253,13 @@ def _write_snapshot(
         bytes=replica.size,
         first_seq=replica.first_sequence,
         last_seq=replica.last_sequence,
-        # the snapshot counts as saved just after its last message, so a mirror with only earlier ones needs no rebuild
+        # A restore rebuilds a mirror that has messages from after `saved_at`. With a time just after the last message,
+        # a mirror that has only the saved messages can stay.
         saved_at=last_time + timedelta(milliseconds=1),
         created=replica.created,
         consumers=tuple(source.consumers[name] for name, source in replica_by_consumer.items()),
         meta=write_file(root, f"{folder}/{META}", meta_content),
         archive=SavedFile(f"{folder}/{TAR}", size, digest.hexdigest()),
+        # the message count was not compared with a live stream; "messages" would claim that
         check="blocks",
     )

@@ -76,6 +76,7 @@ async def _reissue(step: ActionStep, action_io: ActionIO) -> str:
     """Sign the unchanged claims of an account with a key of the operator, back up the old JWT, and push the new one."""
     async with editing(client_of(action_io), step["account"]) as edit:
         resolver_jwts = await edit.read()
+        # `held` has the JWT of each resolver. All must still have the one of the plan, because it is signed unchanged
         texts = {text.rstrip(b"\r\n") for text in resolver_jwts.held if text}
         digests = {sha256(text).hexdigest() for text in texts}
         if digests != {step["digest"]}:
@@ -88,6 +89,7 @@ async def _reissue(step: ActionStep, action_io: ActionIO) -> str:
             claims = claims_of(old_jwt)
             signing_seed = operator_seed(old_jwt, seeds, resolver_jwts.trusted)
             new_jwt = reissued(old_jwt, claims, signing_seed)
+            # write the backup's path to the journal before the change
             action_io.began({"digest": step["digest"], "kept": action_io.keep(old_jwt.text.encode())})
             await edit.push(new_jwt, resolver_jwts.servers, seeds=seeds)
         except JwtChangeError as error:
@@ -124,12 +126,14 @@ async def _delete(step: ActionStep, action_io: ActionIO) -> str:
         seed = operator_seed(old_jwt, seeds, resolver_jwts.trusted)
     except JwtChangeError as error:
         raise RepairRefused(str(error)) from None
+    # a resolver expects a generic JWT that lists the accounts to delete, and whose subject is the key that signs it
     claims = {
         "sub": nkey.public_of_seed(seed),
         "nats": {"accounts": [old_jwt.subject], "type": "generic", "version": 2},
     }
     request = jwt_make.encode(claims, seed, issued_at=int(action_io.now))
     backup = action_io.keep(old_jwt.text.encode())
+    # write the backup's path to the journal before the change
     action_io.began({"kept": backup})
     confirmed, refusals = await client_of(action_io).change_all(DELETE, request.encode(), resolver_jwts.servers)
     if refusals:

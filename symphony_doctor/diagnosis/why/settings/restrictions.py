@@ -68,17 +68,20 @@ def restrictions_of(context: RequestContext) -> Restrictions:
         causes += _causes_of_symptom(context, symptom, settings)
     is_error_explained = bool(causes)
     causes += refused_fields(context, owners)
+    # an absent or vague error, such as a timeout, points to no setting, so any that can fail the operation is a suspect
     if context.is_error_vague:
         causes += _causes_without_error(settings)
     elif context.error.first_link == "permission":
         # a server checks the permissions after a mapping, so the denied subject may not be the client's
         mappings = [setting for setting in settings if setting.owner.kind is OwnerKind.MAPPING]
         causes += _causes_without_error(mappings)
+    # proven causes come before those that are only possible
     causes.sort(key=_is_only_possible)
 
     return Restrictions(
         causes=[(link, replace(note, is_setting=True)) for link, note in causes],
         listings=list(_listings(context, settings)),
+        # true if only a setting can cause the client's error, but none of the settings that were seen does
         contradicts_error=not is_error_explained and _has_seen_all_causes(context, owners),
     )
 
@@ -150,10 +153,12 @@ def _causes_of_symptom(
         return
     candidates.sort(key=lambda setting: _suspicion_order(setting, symptom))
     culprit = candidates[0]
+    # other settings whose limit is used up, and whose value is neither the usual one nor that of the culprit
     alternatives = [
         other for other in candidates if _is_reached(other) and other.value not in (other.field.usual, culprit.value)
     ]
     note = _setting_note(culprit, settings, alternatives[:1], is_sure=_is_proven_cause(culprit, symptom))
+    # a link is one stage on the request's path. The note suggests `--listen` if only that can confirm the cause
     yield _failed_link(context, symptom, culprit), replace(note, asks_to_listen=_would_listening_help(context, culprit))
 
 
