@@ -11,8 +11,8 @@ from symphony_doctor.api import Consumer, Remedy, Stream
 def with_request(remedy: Remedy, request: str, target: Stream | Consumer, **values: object) -> Remedy:
     """Return ``remedy`` with the action by which `fix` applies it: a JetStream request about ``target``.
 
-    ``request`` is a name from ``jetstream.requests``, such as "purge", and ``values`` are its arguments. The operator
-    must choose the remedy, unless it only changes a leader.
+    ``request`` is a name from ``changes.jetstream.requests``, such as "purge", and ``values`` are its arguments. The
+    operator must choose the remedy, unless it only changes a leader.
     """
     if isinstance(target, Consumer):
         stream = target.stream

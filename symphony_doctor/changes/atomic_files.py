@@ -1,6 +1,6 @@
 """Files on this machine: reads one with a limit, and writes the doctor's own, such as the journal and backups.
 
-The files of a node are changed by ``operations.files``, also on this machine.
+The files of a node are changed by ``changes.nodes.files``, also on this machine.
 """
 
 from __future__ import annotations

@@ -31,7 +31,7 @@ class Permit(StrEnum):
 
 
 class PlannedRestart(Struct, frozen=True):
-    """A node that ``command`` starts or restarts after the steps, unless the gate has an ``refusal``.
+    """A node that ``command`` starts or restarts after the steps, unless the gate has a ``refusal``.
 
     Without a command the doctor cannot do it. ``findings`` need nothing but this restart.
     """

@@ -1,4 +1,4 @@
-"""Typed steps of remedies: ``remedies.render`` prints them, and ``repairs.actions.procedure`` applies them."""
+"""Typed steps of remedies: ``remedies.render`` prints them, and ``changes.repairs.actions.procedure`` applies them."""
 
 from __future__ import annotations
 

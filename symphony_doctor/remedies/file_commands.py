@@ -1,4 +1,6 @@
-"""The commands that move and copy a node's files. ``steps.render`` prints them, and ``operations.files`` runs them.
+"""The commands that move and copy a node's files.
+
+``remedies.render`` prints them, and ``changes.nodes.files`` runs them.
 
 Their scripts are in ``scripts``. A printed one has no single quote and no backslash, which would be unreadable when
 quoted. Paths must not begin with a hyphen.

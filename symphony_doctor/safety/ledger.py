@@ -1,6 +1,6 @@
 """The ledger: streams and consumers before a change, compared with every replica afterwards.
 
-``jetstream.ledger`` sends the requests. A ``LedgerRecord`` is stored with ``msgspec.to_builtins`` and read with
+``changes.jetstream.ledger`` sends the requests. A ``LedgerRecord`` is stored with ``msgspec.to_builtins`` and read with
 ``msgspec.convert``.
 
 Clients keep writing and servers respond at different moments, so the counts of two replicas need not be equal. A

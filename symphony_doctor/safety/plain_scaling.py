@@ -1,6 +1,7 @@
 """Whether one plain STREAM.UPDATE scales a stream as safely as the doctor does, so that a person may send it.
 
-Each hazard is something that ``jetstream.scaling`` prevents, refuses or repairs. Unknown evidence counts as a hazard.
+Each hazard is something that ``changes.jetstream.scaling`` prevents, refuses or repairs. Unknown evidence counts as a
+hazard.
 """
 
 from __future__ import annotations

@@ -175,7 +175,7 @@ async def diagnose_with_snapshot(
 ) -> tuple[Report, Cluster]:
     """Return a report and the newest sample. With ``wait``, repeat until healthy, for at most so many seconds.
 
-    The wait ends early if only an operator can remove the remaining problems: see ``engine.waiting``.
+    The wait ends early if only an operator can remove the remaining problems: see ``diagnosis.engine.waiting``.
 
     With ``confirms``, findings about live state need a second sample, unless their check had findings in the previous
     report, ``before``. With ``wait``, the next round serves as that sample. If it is ``stoppable``, Ctrl-C returns the

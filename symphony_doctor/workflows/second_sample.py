@@ -59,7 +59,7 @@ class JudgedSample(Struct, frozen=True):
 
 
 class Sampler(Struct, frozen=True):
-    """Runs checks on as many samples as their findings need: see ``engine.lasting``."""
+    """Runs checks on as many samples as their findings need: see ``diagnosis.engine.confirmation``."""
 
     request: Request
     checks: tuple[Check, ...]

@@ -1,7 +1,7 @@
 """The requests of the ledger: record the streams of an account, and compare every replica with that record later.
 
     before = await take_record(client, key, ["ORDERS"])
-    stored = msgspec.to_builtins(before)  # JSON; msgspec.convert(stored, Record) reads it
+    stored = msgspec.to_builtins(before)  # JSON; msgspec.convert(stored, LedgerRecord) reads it
     ...
     ledger = Ledger(client, Servers(system, count=3))
     differences = await ledger.verify(before, {"ORDERS": 3})

@@ -35,7 +35,7 @@ def is_verbose() -> bool:
 
 
 def carry(**options: object) -> None:
-    """Let the commands that this call offers repeat some of its options: the fields of ``Carried``."""
+    """Let the commands that this call offers repeat some of its options: the fields of ``CarriedOptions``."""
     click.get_current_context().with_resource(carrying_options(**options))
 
 

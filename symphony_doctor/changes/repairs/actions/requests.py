@@ -1,4 +1,4 @@
-"""The action that sends one of ``jetstream.requests`` for a stream or a consumer."""
+"""The action that sends one of ``changes.jetstream.requests`` for a stream or a consumer."""
 
 from __future__ import annotations
 

@@ -57,7 +57,7 @@ class RestartNode(ChangeStep):
         self.where = name
         self.title = f"Restart {name}"
         self._record = record
-        self._consent = accepted_risks
+        self._accepted_risks = accepted_risks
         self._command = command
         self._within = within
         self._later_nodes = later_nodes
@@ -89,7 +89,9 @@ class RestartNode(ChangeStep):
         """
         name = self.where
         cluster = change.session.cluster
-        restarter = Restarter(change, self._consent, self._within, announce=partial(self._record_operation, change))
+        restarter = Restarter(
+            change, self._accepted_risks, self._within, announce=partial(self._record_operation, change)
+        )
         # while other nodes are down, this one may have no quorum, so wait only until it is up
         is_up_enough = any(node_of(cluster, other).is_down for other in self._later_nodes)
         was_stopped_earlier = self.has_stopped(cluster)
