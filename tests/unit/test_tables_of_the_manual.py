@@ -130,8 +130,8 @@ def test_the_json_of_restart_and_remove_node() -> None:
     documented = code_words(section("reference/maintenance.md", "Exit status and JSON"))
     assert {
         *restart.NodeRestartState,
-        *restart.RollingRestartResult.__struct_fields__,
-        *restart.NodeResult.__struct_fields__,
+        *restart.RollingRestartResult.__struct_encode_fields__,
+        *restart.NodeResult.__struct_encode_fields__,
     } <= documented
     assert set(removal.RemovalStatus) <= documented
 
