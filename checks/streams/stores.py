@@ -217,7 +217,7 @@ def _too_old_finding(cluster: Cluster, node: Node, streams: dict[StreamKey, Evid
 
 
 def _version_numbers(version: str) -> list[int]:
-    """Return the numbers of a version, such as ``[2, 11, 0]`` for ``2.11.0-beta``."""
+    """Return the numbers of a version, without a suffix such as ``-beta``."""
     release, _, _ = version.partition("-")
     return [int(part) for part in release.split(".") if part.isdecimal()]
 

@@ -141,6 +141,6 @@ def test_the_guides_to_the_code_name_files_and_definitions_that_exist(page: str)
     references = re.findall(r"`([\w/]+\.py)(?:::(\w+))?`", text)
     assert references
     for file, name in references:
-        top = ROOT if file.startswith(("checks/", "tests/", "tools/")) else ROOT / "symphony_doctor"
+        top = ROOT if file.startswith(("benchmarks/", "checks/", "tests/", "tools/")) else ROOT / "symphony_doctor"
         source = (top / file).read_text(encoding="utf-8")
         assert not name or re.search(rf"^(async def |def |class )?{name}\b", source, re.MULTILINE), (file, name)

@@ -105,8 +105,8 @@ import pathlib, sys
 from symphony_doctor.changes.session.journal import Journal
 from symphony_doctor.changes.session.unfinished_work import PlannedWork, WorkFile
 with WorkFile(Journal(pathlib.Path(sys.argv[1]), lambda _: ()), print) as file:
-    file.write(Work(command="fix", identity="A", at=1.0))
-    file.write(Work(command="fix", identity="A", at=2.0))
+    file.write(PlannedWork(command="fix", identity="A", at=1.0))
+    file.write(PlannedWork(command="fix", identity="A", at=2.0))
     print("written", flush=True)
     sys.stdin.read()
 """

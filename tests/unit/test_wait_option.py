@@ -46,8 +46,8 @@ def test_it_ends_when_the_cluster_is_healthy_the_time_is_over_or_waiting_is_futi
         _diagnose_once=diagnose_once,
         seconds_until_futile=lambda *_: patience,
         is_unchanged=lambda *_: sum(pauses) > changes_until,
-        tell_waiting=mock.Mock(),
-        tell_futile=mock.Mock(),
+        print_waiting=mock.Mock(),
+        print_futile_wait=mock.Mock(),
     ):
         asyncio.run(diagnose.diagnose_with_snapshot(mock.Mock(), (), mock.Mock(), wait=4.5, stoppable=True))
     assert sum(pauses) == ends_at
