@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Generator
+from collections.abc import Callable, Collection, Generator, Iterable
 from datetime import UTC, datetime
 from functools import cache
 from itertools import chain
@@ -395,11 +395,10 @@ def _differing_jwt_finding(cluster: Cluster, account: str, tokens_by_node: dict[
     Issue times have whole seconds. If different JWTs share the latest one, the finding warns that either can be right.
     """
     tokens = tokens_by_node.values()
-    newest = max(tokens, key=lambda token: (token.issued_at or 0, token.digest))
+    newest = _newest_token(tokens)
     source_node = min(node for node, token in tokens_by_node.items() if token.digest == newest.digest)
     other_nodes = sorted(node for node, token in tokens_by_node.items() if token.digest != newest.digest)
-    is_tie = any(token.issued_at == newest.issued_at and token.digest != newest.digest for token in tokens)
-    if is_tie:
+    if _has_rival_of_same_second(newest, tokens):
         state = f"on {listing(other_nodes)} differs from that on {source_node}"
         detail = "Both were issued in the same second. Find out which one is correct before you push it."
     else:
@@ -416,6 +415,16 @@ def _differing_jwt_finding(cluster: Cluster, account: str, tokens_by_node: dict[
         ),
         remedies=push_account(_jwt_path(cluster, source_node, account), account, source_node),
     )
+
+
+def _newest_token(tokens: Iterable[Token]) -> Token:
+    """Return the JWT that was issued last. In a tie the digest decides, so that each run chooses the same JWT."""
+    return max(tokens, key=lambda token: (token.issued_at or 0, token.digest))
+
+
+def _has_rival_of_same_second(newest: Token, tokens: Iterable[Token]) -> bool:
+    """Tell whether a different JWT was issued in the same second as ``newest``, so that either may be the later one."""
+    return any(token.issued_at == newest.issued_at and token.digest != newest.digest for token in tokens)
 
 
 @check(
@@ -489,9 +498,12 @@ def _invalid_jwt_finding(
     valid_file: _JwtLocation | None,
     may_be_in_use: Callable[[str], bool],
 ) -> Finding:
-    """Return the finding that some nodes refuse their JWT of an account.
+    """Return the finding that some nodes refuse their JWT file of an account, with the state of each node's file.
 
-    If another node has a ``valid_file``, the remedy pushes it. Without one, an unused account is only a warning.
+    ``valid_file`` is a valid JWT of the account on another node, and the remedy pushes it to all nodes. If no valid
+    JWT is known, the operator must first read the nodes that were not read, because one of them may have it. Only
+    when all were read does the remedy do without a valid JWT. An account that has no valid JWT and that nobody uses
+    is only a warning.
     """
     flaws = {}
     evidence = []

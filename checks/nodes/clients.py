@@ -525,12 +525,11 @@ def subscription_leak(cluster: Cluster, *, most_subscriptions: float = 10_000) -
         if seen.value.client_loads is None:
             yield Gap(node, Missing.of(Reason.UNKNOWN, detail="the load of each client"))
     for (account, name_or_host), connections in sorted(_connections_by_client(cluster).items()):
-        loads = [load for _, load in connections]
-        count = sum(load.subscriptions for load in loads)
+        count = _count_subscriptions(connections)
         if count > _subscription_limit(cluster, account, most_subscriptions):
-            hosts = listing(sorted({load.host for load in loads}), 3)
+            client = _describe_client_of(cluster, account, connections)
             yield node_finding(
-                title=f"The {_describe_client(cluster, hosts, account, loads[0].name)} has {count:,} subscriptions",
+                title=f"The {client} has {count:,} subscriptions",
                 detail="It probably never unsubscribes. Each subscription uses memory on every server.",
                 subject=Subject("setting", f"subscriptions of {name_or_host}", account or None),
                 evidence=(
@@ -538,6 +537,18 @@ def subscription_leak(cluster: Cluster, *, most_subscriptions: float = 10_000) -
                 ),
                 remedies=Remedy("Restart the client to free them, and correct it so that it unsubscribes", ()),
             )
+
+
+def _count_subscriptions(connections: list[tuple[str, ClientLoad]]) -> int:
+    """Return the number of subscriptions that the connections of one client have on all nodes together."""
+    return sum(load.subscriptions for _, load in connections)
+
+
+def _describe_client_of(cluster: Cluster, account: str, connections: list[tuple[str, ClientLoad]]) -> str:
+    """Describe the client that has these connections by its name, its account, and up to three of its hosts."""
+    loads = [load for _, load in connections]
+    hosts = listing(sorted({load.host for load in loads}), 3)
+    return _describe_client(cluster, hosts, account, loads[0].name)
 
 
 def _connections_by_client(cluster: Cluster) -> dict[tuple[str, str], list[tuple[str, ClientLoad]]]:

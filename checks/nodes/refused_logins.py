@@ -133,10 +133,8 @@ def _refusal_finding(cluster: Cluster, subject: Subject, refusals: _Refusals) ->
     login = login_by_node[names[0]]  # the error is the same, so one login stands for all
     nodes_refuse = f"{listing(names)} {verb(len(names), 'refuses', 'refuse')}"
     error = login.refusal.detail
-    # the defaults come from the table of known NATS errors; two of the cases below have a better remedy or detail
-    known_error = exact_error(error)
-    detail = f"{known_error.cause}." if known_error else "The doctor does not know the cause of this error."
-    remedies = [remedy_from_advice(known_error.advice)] if known_error else []
+    # these are the defaults; two of the cases below have a better remedy or detail
+    detail, remedies = _cause_and_remedies(error)
     claims: tuple[Claim, ...] = ()
     is_server_limit = login.refusal.reason is Reason.TOO_MANY_CLIENTS
     if _is_account_limit(login):
@@ -165,6 +163,14 @@ def _refusal_finding(cluster: Cluster, subject: Subject, refusals: _Refusals) ->
         claims=claims,
         is_independent=is_server_limit,  # no other finding explains it
     )
+
+
+def _cause_and_remedies(error: str) -> tuple[str, list[Remedy]]:
+    """Look a server's error up in the table of known NATS errors. Return a sentence on its cause, and its remedies."""
+    known_error = exact_error(error)
+    if not known_error:
+        return "The doctor does not know the cause of this error.", []
+    return f"{known_error.cause}.", [remedy_from_advice(known_error.advice)]
 
 
 def _evidence(node: str, login: RefusedLogin) -> EvidenceEntry:

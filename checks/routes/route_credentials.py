@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Generator, Mapping
 from itertools import combinations, product
 from typing import NamedTuple
 
@@ -24,6 +25,7 @@ from symphony_doctor.api import (
     groups,
 )
 from symphony_doctor.internal_api import is_refused_login, node_finding, node_of, require
+from symphony_doctor.model.configuration import NatsConfig
 
 from ..common.causes import on_same_node
 from ..common.ongoing_complaints import complaints_of_missing_routes, current_logs, ongoing_complaints
@@ -74,11 +76,7 @@ def route_authorization(cluster: Cluster) -> Iterator[Finding | Gap]:
     Verify: the log shows no 'Authorization Violation', and ROUTEZ of the node lists all others.
     """
     configs = yield from require(cluster, lambda node: node.configured("cluster.authorization", "cluster.routes"))
-    # secrets are known only as fingerprints. Those that cannot be compared between nodes become gaps
-    settings = yield from comparable_secrets(
-        {name: tuple(filter(_is_route_setting, seen.value.settings)) for name, seen in configs.items()},
-        {name: seen.value.fingerprints for name, seen in configs.items()},
-    )
+    settings = yield from _comparable_route_settings(configs)
     # what each node demands in cluster.authorization, and what it sends in the URLs of cluster.routes
     required = {name: Seen(_required_credentials(settings[name]), configs[name].where) for name in settings}
     presented = {name: Seen(_presented_credentials(settings[name]), configs[name].where) for name in settings}
@@ -87,15 +85,34 @@ def route_authorization(cluster: Cluster) -> Iterator[Finding | Gap]:
         # the files that were read agree, but an unread one may differ, which only the logs can show
         if len(settings) < len(cluster.nodes):
             yield from _findings_from_logs(cluster)
-        return
-    if _is_harmless(cluster, difference, required):
-        return
+    elif not _is_harmless(cluster, difference, required):
+        yield from _report_if_proven(cluster, difference, settings, required, presented)
+
+
+def _comparable_route_settings(configs: Mapping[str, Seen[NatsConfig]]) -> Generator[Gap, None, Settings]:
+    """Return the settings of each node that contain route credentials, in a form that can be compared between nodes.
+
+    The doctor knows a password only by its fingerprint. If the fingerprints of the nodes were made with different
+    keys, they cannot be compared, and a gap is yielded for each node that has a password.
+    """
+    route_settings = {name: tuple(filter(_is_route_setting, seen.value.settings)) for name, seen in configs.items()}
+    fingerprint_keys = {name: seen.value.fingerprints for name, seen in configs.items()}
+    return (yield from comparable_secrets(route_settings, fingerprint_keys))
+
+
+def _report_if_proven(
+    cluster: Cluster, difference: _Difference, settings: Settings, required: _Credentials, presented: _Credentials
+) -> Iterator[Finding | Gap]:
+    """Yield the finding on differing route credentials if they are proven to keep nodes apart.
+
+    A difference alone is not a proof: each node may require a password of its own, which the others present correctly.
+    The proof is a refused login in a log, or a node that presents one password to peers that require different ones.
+    Without a proof, yield a gap for each log that was not read, because that log may contain a refusal.
+    """
     refusals = _logged_refusals(cluster)
-    # the fault is proven by a logged refusal, or if a node sends one password to peers that demand different ones
     if refusals or _cannot_satisfy_peers(cluster, required, presented):
         yield _difference_finding(cluster, difference, settings, refusals)
     else:
-        # Each node may require a password of its own, and the others may present it. Only the logs can tell.
         yield from _gaps_of_unread_logs(cluster)
 
 

@@ -180,11 +180,7 @@ def _one_sided(cluster: Cluster, uses_tls: dict[str, Seen[bool]]) -> Iterator[Fi
     if not with_tls or not without_tls:
         return
     is_tls_usual = len(with_tls) >= len(without_tls)
-    if is_tls_usual:
-        do = verb(len(without_tls), "does", "do")
-        title = f"{listing(without_tls)} {do} not use TLS for routes, but the other nodes do"
-    else:
-        title = f"{listing(with_tls)} {verb(len(with_tls), 'uses', 'use')} TLS for routes, but the other nodes do not"
+    title = _title_naming_minority(with_tls, without_tls, is_tls_usual=is_tls_usual)
     nodes = _nodes_with_wrong_tls_mode(cluster, with_tls, without_tls)
     disable_tls = Remedy(
         "Disable TLS for routes on all nodes",
@@ -194,15 +190,27 @@ def _one_sided(cluster: Cluster, uses_tls: dict[str, Seen[bool]]) -> Iterator[Fi
         is_last_resort=True,
         restarts_by_hand=with_tls,
     )
-    states = {node: "TLS" if seen.value else "no TLS" for node, seen in uses_tls.items()}
+    states = {node: _describe_tls_mode(uses_tls=seen.value) for node, seen in uses_tls.items()}
     yield node_finding(
         title=title,
         detail="Servers with TLS and servers without TLS refuse each other's routes.",
         subject=Subject("cluster", "route TLS"),
         nodes=sorted(nodes),
-        evidence=side_by_side(uses_tls, states, "TLS" if is_tls_usual else "no TLS"),
+        evidence=side_by_side(uses_tls, states, _describe_tls_mode(uses_tls=is_tls_usual)),
         remedies=(_enable_tls(cluster, without_tls), disable_tls),
     )
+
+
+def _title_naming_minority(with_tls: tuple[str, ...], without_tls: tuple[str, ...], *, is_tls_usual: bool) -> str:
+    """Return a title that names the nodes whose use of TLS for routes differs from that of most nodes."""
+    if is_tls_usual:
+        do = verb(len(without_tls), "does", "do")
+        return f"{listing(without_tls)} {do} not use TLS for routes, but the other nodes do"
+    return f"{listing(with_tls)} {verb(len(with_tls), 'uses', 'use')} TLS for routes, but the other nodes do not"
+
+
+def _describe_tls_mode(*, uses_tls: bool) -> str:
+    return "TLS" if uses_tls else "no TLS"
 
 
 def _nodes_with_wrong_tls_mode(cluster: Cluster, with_tls: tuple[str, ...], without_tls: tuple[str, ...]) -> list[str]:

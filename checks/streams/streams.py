@@ -168,9 +168,11 @@ def _too_few_replicas_finding(
 ) -> Finding:
     """Return the finding on a stream with too few replicas: what is at risk, and the remedy that scales it.
 
-    The remedy waits for the nodes that it needs, and for the repair of any finding that must come first. ``preflight``
-    says whether the new replicas fit. The claims repeat the risk for programs: writes fail, or a node has the only
-    copy.
+    The number of replicas decides the detail, and the claims repeat that risk for programs: writes fail, or one node
+    has the only copy. ``preflight`` says whether the new replicas fit.
+
+    The remedy is blocked until the nodes that it needs are up. Two kinds of streams must also wait for the repair of
+    another finding: one that came back empty after it lost its only replica, and one of a cluster that was renamed.
     """
     replicas = stream.config.num_replicas
     wanted = context.wanted_replicas
@@ -334,25 +336,32 @@ def _missing_directories(cluster: Cluster) -> Iterator[_MissingFiles]:
     Only a node whose store was read can show that. A stream that is so new that a node may not have created its
     directory yet does not count.
     """
-    stores = {node.name: node.stream_directories for node in cluster.nodes}
     read_nodes = {node.name for node in cluster.nodes if _can_show_missing_directory(node)}
     # for each node, the accounts of which not all stream directories were listed
-    unlisted_by_node = {name: unlisted_accounts(store) for name, store in stores.items()}
-    has_meta_log = any(stream.assigned for stream in cluster.streams)
+    unlisted_by_node = {node.name: unlisted_accounts(node.stream_directories) for node in cluster.nodes}
     prediction = Prediction(cluster)
 
-    for stream in cluster.streams:
-        nodes_with_directory = stream.directories
-        if read_nodes <= nodes_with_directory or not stream.config.is_file:
-            continue  # the usual case: no directory can be missing
-        if not _may_belong_on_other_nodes(stream, has_meta_log=has_meta_log):
-            continue
+    for stream in _streams_that_may_lack_directory(cluster, read_nodes):
+        # only a node that has listed all directories of the stream's account can prove that this one is missing
         listed_nodes = {name for name in read_nodes if stream.account not in unlisted_by_node[name]}
-        without_directory = _expected_nodes(cluster, prediction, stream, listed_nodes) - nodes_with_directory
+        without_directory = _expected_nodes(cluster, prediction, stream, listed_nodes) - stream.directories
         lacking_nodes = _read_after_creation(cluster, stream, without_directory & listed_nodes)
         if lacking_nodes:
             unread_nodes = sorted(without_directory - listed_nodes)
             yield _MissingFiles(stream, tuple(lacking_nodes), tuple(unread_nodes))
+
+
+def _streams_that_may_lack_directory(cluster: Cluster, read_nodes: set[str]) -> Iterator[Stream]:
+    """Yield the file-based streams that have no directory on one of the ``read_nodes``, and may belong on that node.
+
+    This quick test spares most streams the search for the nodes that should have them.
+    """
+    has_meta_log = any(stream.assigned for stream in cluster.streams)
+    for stream in cluster.streams:
+        if read_nodes <= stream.directories or not stream.config.is_file:
+            continue  # the usual case: all these nodes have the directory, or the stream is in memory and needs none
+        if _may_belong_on_other_nodes(stream, has_meta_log=has_meta_log):
+            yield stream
 
 
 def _can_show_missing_directory(node: Node) -> bool:
@@ -431,15 +440,27 @@ def _missing_files_remedies(
     stream, lacking, unread = missing  # unread: further nodes that should have it, whose store was not read
     repairs = _directory_repairs(cluster, missing, led_count)
     lacking_nodes = [node_of(cluster, name) for name in lacking]
-    may_have_other_copy = bool(stream.directories or unread)
-    if may_have_other_copy and not _are_server_states_known(lacking_nodes):
+    if _must_find_complete_copies_first(missing, lacking_nodes):
         first_step = rebuild_node or _find_complete_copies(cluster, lacking, unread)
-        # a repair with an action is one that `fix` applies; it is offered only if a leader reports the stream
-        automatic_repairs = [repair for repair in repairs if repair.action and stream.by_leader]
-        return (first_step, *automatic_repairs)
+        return (first_step, *_repairs_that_fix_applies(stream, repairs))
     if stream.directories and all(node.is_down for node in lacking_nodes):
         return (Remedy(f"Check again when {listing(lacking)} {verb(len(lacking), 'is', 'are')} up", ()),)
     return repairs
+
+
+def _must_find_complete_copies_first(missing: _MissingFiles, lacking_nodes: list[Node]) -> bool:
+    """Tell whether it is still unknown which nodes have a complete copy of a stream whose directory is missing.
+
+    That is so if another node may have the stream, and one of the ``lacking_nodes`` may be running but has not reported
+    its JetStream state.
+    """
+    may_have_other_copy = bool(missing.stream.directories or missing.unread_nodes)
+    return may_have_other_copy and not _are_server_states_known(lacking_nodes)
+
+
+def _repairs_that_fix_applies(stream: Stream, repairs: tuple[Remedy, ...]) -> list[Remedy]:
+    """Return the ``repairs`` that have an action for `fix`; none unless a leader reports the stream."""
+    return [repair for repair in repairs if repair.action and stream.by_leader]
 
 
 def _are_server_states_known(nodes: list[Node]) -> bool:

@@ -152,7 +152,12 @@ def _services_on(subjects: Sequence[str], index: _ServiceIndex) -> list[_Service
 
 
 def _takes_requests(cluster: Cluster, stream: Stream, services: Sequence[_Service]) -> Finding:
-    """Return the finding that a stream acknowledges requests to some services, or, without any, to Symphony's."""
+    """Return the finding that a stream listens on the subjects of some ``services``, and so answers their requests.
+
+    A stream acknowledges each message that has a reply subject, and the caller can mistake that for the response of
+    the service. Empty ``services`` stand for Symphony's own services. The finding is an error if the service
+    certainly exists, and a warning if it was only inferred from a client's traffic.
+    """
     if services:
         service_subjects = list(dict.fromkeys(service.responder.subject for service in services))
         # a declared responder is a NATS service or one of Symphony's; any other is only inferred from its traffic
@@ -162,12 +167,7 @@ def _takes_requests(cluster: Cluster, stream: Stream, services: Sequence[_Servic
         is_certain = True
 
     nodes = members_of(cluster, stream) or tuple(sorted(stream.listed_by))
-    evidence = []
-    if nodes:
-        stream_subjects = listing(own_subjects(stream.config))
-        evidence.append(EvidenceEntry(nodes[0], "JSZ", "no_ack, or other subjects", stream_subjects))
-    for node, responder in services[:_MAX_NAMED]:
-        evidence.append(EvidenceEntry(node, "CONNZ", "no service", f"a client responds on {responder.subject}"))
+    evidence = _evidence_of_shared_subjects(stream, nodes, services)
 
     user = (login(cluster, stream.account),)
     record_only = Remedy(
@@ -194,6 +194,19 @@ def _takes_requests(cluster: Cluster, stream: Stream, services: Sequence[_Servic
         # ``None`` keeps the severity of the check, a warning
         severity=Severity.ERROR if is_certain else None,
     )
+
+
+def _evidence_of_shared_subjects(
+    stream: Stream, nodes: Sequence[str], services: Sequence[_Service]
+) -> list[EvidenceEntry]:
+    """Return the subjects of a stream as the first of its ``nodes`` reports them, then those of the first services."""
+    evidence = []
+    if nodes:
+        stream_subjects = listing(own_subjects(stream.config))
+        evidence.append(EvidenceEntry(nodes[0], "JSZ", "no_ack, or other subjects", stream_subjects))
+    for node, responder in services[:_MAX_NAMED]:
+        evidence.append(EvidenceEntry(node, "CONNZ", "no service", f"a client responds on {responder.subject}"))
+    return evidence
 
 
 @check(

@@ -87,17 +87,31 @@ def stream_not_loaded(cluster: Cluster, *, settling_seconds: int = 10) -> Iterat
     # by node and stream, the error that the health check reports
     health_reasons = {node.name: missed_streams(node.health) for node in cluster.nodes}
     for (account, name), nodes in sorted(nodes_by_stream.items()):
-        failures = {}
-        for node in nodes:
-            failure = _load_failure(node, account, name, health_reasons[node.name][account, name])
-            if failure:
-                failures[node.name] = failure
-
-        is_refused_for_limit = any(_LACK_OF_ROOM in failure.actual for failure in failures.values())
-        # JS003 reports a single replica that is missing for another reason
-        if is_refused_for_limit or not _is_loaded_anywhere(cluster, account, name):
+        failures = _load_failures_by_node(nodes, account, name, health_reasons)
+        # if another server has loaded the stream and no limit is the cause, JS003 reports the missing replica
+        if _is_refused_for_limit(failures) or not _is_loaded_anywhere(cluster, account, name):
             node_names = [node.name for node in nodes]
             yield _finding(cluster, Subject("stream", name, account), node_names, failures)
+
+
+def _load_failures_by_node(
+    nodes: list[Node], account: str, stream: str, health_reasons: dict[str, dict[tuple[str, str], str]]
+) -> dict[str, EvidenceEntry]:
+    """Return why each of the ``nodes`` did not load a stream. A node whose reason is unknown is omitted.
+
+    ``health_reasons`` has the errors that the health checks report, by node and then by account and stream.
+    """
+    failures = {}
+    for node in nodes:
+        failure = _load_failure(node, account, stream, health_reasons[node.name][account, stream])
+        if failure:
+            failures[node.name] = failure
+    return failures
+
+
+def _is_refused_for_limit(failures: dict[str, EvidenceEntry]) -> bool:
+    """Tell whether any server has refused to load a stream because a limit leaves no room for it."""
+    return any(_LACK_OF_ROOM in failure.actual for failure in failures.values())
 
 
 def _nodes_by_unloaded_stream(cluster: Cluster) -> dict[tuple[str, str], list[Node]]:

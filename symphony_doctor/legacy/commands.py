@@ -181,20 +181,40 @@ def _recognize_on_node(arguments: tuple[str, ...], command: Command) -> tuple[An
     """
     match arguments:
         case ("systemctl", action, "symphony") | ("docker", "compose", action, *_, "symphony") if action != "logs":
-            start = Start(is_replaced=command.operation is Operation.REPLACE)
-            controls: dict[str, AnyStep] = {"start": start, "up": start, "stop": Stop(), "restart": Restart()}
-            return (controls[action],) if action in controls else ()
+            return _recognize_control(action, command)
         case (
             ("journalctl", "-u", "symphony", "-n", lines)
             | ("journalctl", "-u", "symphony", "-n", lines, "--no-pager")
             | ("docker", "compose", "logs", "--tail", lines, "symphony")
         ) if lines.isdecimal():
             return (ReadLog(int(lines)),)
+        case _:
+            return _recognize_file_command(arguments, command)
+
+
+def _recognize_control(action: str, command: Command) -> tuple[AnyStep, ...]:
+    """Return the step for an ``action`` of systemctl or Docker Compose that starts, stops or restarts; else none."""
+    start = Start(is_replaced=command.operation is Operation.REPLACE)
+    controls: dict[str, AnyStep] = {"start": start, "up": start, "stop": Stop(), "restart": Restart()}
+    return (controls[action],) if action in controls else ()
+
+
+def _are_plain_paths(arguments: Iterable[str]) -> bool:
+    """Tell whether none of the arguments of a command is an option."""
+    return not any(argument.startswith("-") for argument in arguments)
+
+
+def _recognize_file_command(arguments: tuple[str, ...], command: Command) -> tuple[AnyStep, ...]:
+    """Return the steps of a ``mkdir``, ``cp`` or ``mv`` command, whose ``arguments`` are without ``sudo``; else none.
+
+    A move into a directory, whose path ends with a slash, becomes one step for each moved path.
+    """
+    match arguments:
         case ("mkdir", path) | ("mkdir", "-p", path):
             return (MakeDirectory(path),)
         case ("cp", "-a", path, target):
             return (CopyFiles(path, command.node or "", target),)
-        case ("mv", *paths, target) if target.endswith("/") and not any(path.startswith("-") for path in paths):
+        case ("mv", *paths, target) if target.endswith("/") and _are_plain_paths(paths):
             return tuple(Move(path, target + posixpath.basename(path)) for path in paths)
         case ("mv", "-T", path, target) | ("mv", path, target):
             return (Move(path, target),)
@@ -213,15 +233,13 @@ def _recognize_nats(command: Command) -> tuple[AnyStep, ...]:
     reads_from_pipe = command.arguments[0] != "nats"
     nats_command = command.pipe if reads_from_pipe else command.arguments
     arguments = nats_command[1:]
-    contacts_server = bool(arguments) and arguments[0] not in _NO_SERVER
-    has_several_names = "--" in arguments[:-2]
-    if not contacts_server or has_several_names:
+    if not _fits_nats_step(arguments):
         return ()
     server, arguments = _split_server_option(arguments)
     is_server_command = arguments[0] == "server"
-    needs_system_account = is_server_command or any(argument.startswith(_SYSTEM_SUBJECTS) for argument in arguments)
+    needs_system_account = _needs_system_account(arguments)
     name, arguments = _split_final_name(arguments)
-    removed_peer = (command.target or command.node) if command.operation is Operation.REMOVE else None
+    removed_peer = _peer_removed_by(command)
     step = Nats(
         arguments,
         name,
@@ -236,6 +254,25 @@ def _recognize_nats(command: Command) -> tuple[AnyStep, ...]:
         removes=removed_peer,
     )
     return (step,)
+
+
+def _fits_nats_step(arguments: tuple[str, ...]) -> bool:
+    """Tell whether ``nats`` contacts a server with these arguments, and has at most one name after ``--``."""
+    contacts_server = bool(arguments) and arguments[0] not in _NO_SERVER
+    has_several_names = "--" in arguments[:-2]
+    return contacts_server and not has_several_names
+
+
+def _needs_system_account(arguments: tuple[str, ...]) -> bool:
+    """Tell whether the arguments of ``nats`` are a `server` command, or name a subject of the system account."""
+    return arguments[0] == "server" or any(argument.startswith(_SYSTEM_SUBJECTS) for argument in arguments)
+
+
+def _peer_removed_by(command: Command) -> str | None:
+    """Return the peer that a command removes: its target, or else its node. ``None`` if it is not a removal."""
+    if command.operation is not Operation.REMOVE:
+        return None
+    return command.target or command.node
 
 
 def _split_final_name(arguments: tuple[str, ...]) -> tuple[str | None, tuple[str, ...]]:

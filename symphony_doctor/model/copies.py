@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from functools import cached_property
 from itertools import combinations, permutations
 from typing import Final, NamedTuple
@@ -276,8 +276,8 @@ class ClusterReplicas:
         comparable = self._comparable_replicas(stream, comparison)
         if not _does_any_pair_differ(comparison, comparable):
             return None
-        replicas = [replica for replica in comparable if not self._awaits_ack_cleanup(replica, comparable, comparison)]
-        candidates = [replica for replica in replicas if not self._may_have_purged_messages(replica, comparison)]
+        replicas = self._without_pending_ack_cleanup(comparable, comparison)
+        candidates = self._replicas_that_may_be_kept(replicas, comparison)
         best = self._best_group(stream, comparison, candidates) if candidates else []
         diverged = tuple(replica for replica in replicas if replica not in best)
         if not diverged or not best:
@@ -287,6 +287,18 @@ class ClusterReplicas:
         # true if the only reason to discard the diverged replicas is that they may have brought purged messages back
         has_purged = all(replica not in candidates for replica in diverged)
         return ReplicaChoice(stream, tuple(best), diverged, leader, is_contested, has_purged)
+
+    def _without_pending_ack_cleanup(
+        self, replicas: Sequence[ReplicaNumbers], comparison: ReplicaComparison
+    ) -> list[ReplicaNumbers]:
+        """Omit the replicas that differ only by acknowledged messages, which their servers are about to remove."""
+        return [replica for replica in replicas if not self._awaits_ack_cleanup(replica, replicas, comparison)]
+
+    def _replicas_that_may_be_kept(
+        self, replicas: Iterable[ReplicaNumbers], comparison: ReplicaComparison
+    ) -> list[ReplicaNumbers]:
+        """Omit the replicas that may have brought purged messages back, because keeping one would undo the purge."""
+        return [replica for replica in replicas if not self._may_have_purged_messages(replica, comparison)]
 
     def _may_have_purged_messages(self, replica: ReplicaNumbers, comparison: ReplicaComparison) -> bool:
         """Tell whether a replica can begin earlier than others because a server has forgotten a purge in a crash."""
@@ -396,10 +408,8 @@ class ClusterReplicas:
         this is assumed if the server has started recently, and another replica has removed more messages. If further
         replicas have the same extra messages, a rolling restart must explain them all.
         """
-        if not comparison.removals.acks_remove_messages:
-            return False  # this stream does not remove acknowledged messages
-        if comparison.now - self._started_at(replica) > _MAX_ACK_CLEANUP_SECONDS:
-            return False  # the server would have removed them by now
+        if not self._may_still_remove_acked_messages(replica, comparison):
+            return False
         others = [other for other in replicas if other is not replica]
         shorter = _have_removed_more(comparison, replica, others)
         if not shorter:
@@ -407,7 +417,18 @@ class ClusterReplicas:
         if any(is_other_history(other, replica) for other in others):
             return False  # the replicas have received different messages, which no cleanup explains
         agreeing = [other for other in others if not comparison.differs(replica, other)]
-        return not agreeing or self._is_rolling_restart([replica, *agreeing], shorter, comparison.now)
+        if not agreeing:
+            return True  # only this replica has the extra messages, so its restart explains them
+        return self._is_rolling_restart([replica, *agreeing], shorter, comparison.now)
+
+    def _may_still_remove_acked_messages(self, replica: ReplicaNumbers, comparison: ReplicaComparison) -> bool:
+        """Tell whether a stream removes acknowledged messages, and the replica's server may not have done that yet.
+
+        A server removes them within ``_MAX_ACK_CLEANUP_SECONDS`` after its start.
+        """
+        if not comparison.removals.acks_remove_messages:
+            return False
+        return comparison.now - self._started_at(replica) <= _MAX_ACK_CLEANUP_SECONDS
 
     def _is_rolling_restart(self, longer: list[ReplicaNumbers], shorter: list[ReplicaNumbers], now: float) -> bool:
         """Tell whether a rolling restart explains why the ``longer`` replicas have messages that the ``shorter`` lack.

@@ -148,12 +148,24 @@ class Containers:
         if is_docker:
             return None
         if action == "stop":
-            if not pod.files_manifest:
-                self.refusal = f"pod {pod.name} has no persistent volume that a second pod can mount"
-            return () if was_stopped else _stop_by_hand(pod)
-        if was_stopped:
-            return start_pod(pod)
-        # a pod that keeps its name is restarted by its deletion, which gives it a new container
+            return self._stop_commands(pod, was_stopped=was_stopped)
+        return start_pod(pod) if was_stopped else self._restart_commands(name, pod)
+
+    def _stop_commands(self, pod: Pod, *, was_stopped: bool) -> tuple[Command, ...]:
+        """Return the commands that stop a pod; none if an earlier step has stopped it.
+
+        The files of a stopped pod are reached through a second pod. If that is impossible, set ``refusal``.
+        """
+        if not pod.files_manifest:
+            self.refusal = f"pod {pod.name} has no persistent volume that a second pod can mount"
+        return () if was_stopped else _stop_by_hand(pod)
+
+    def _restart_commands(self, name: str, pod: Pod) -> tuple[Command, ...]:
+        """Return the commands that restart the pod of the node ``name``.
+
+        A pod that keeps its name is restarted by its deletion, which gives it a new container. If that could lose the
+        node's data, the command is marked as withheld, so that the reason is printed in its place.
+        """
         if keeps_name(pod) and loses_data(self._nodes[name]):
             (delete_pod,) = restart_pod(pod)
             reason = "its data is not known to be on a persistent volume, and would be lost"

@@ -94,17 +94,29 @@ def manager_of(node: Node | None, services: Mapping[str, str], nodes: Sequence[N
     service = services.get(node.directory or "", "") if node is not None else ""
     pod = pod_of(node)
     if node is not None and service:
-        template = service.replace("{directory}", shlex.quote(node.host_directory or ""))
-        template = template.replace("{node}", shlex.quote(node.name))
-        # the command runs on the doctor's machine if the node is a container or has a local directory, else on its host
-        is_here = pod is not None or node.directory == node.host_directory
-        return _parse_service_command(template, is_here=is_here)
+        return _manager_from_template(service, node, is_container=pod is not None)
     if pod is None:
-        on_same_machine = [other for other in nodes if node is not None and node.shares_machine_with(other)]
-        return ServiceManager(after=(unit_of(node, nodes, on_same_machine),))
+        return _systemd_manager(node, nodes)
     if pod.namespace:
         return ServiceManager(ManagerKind.KUBERNETES, ("kubectl", "-n", pod.namespace), (pod.name,), is_here=True)
     return ServiceManager(ManagerKind.DOCKER, ("docker",), (pod.name,), is_here=True)
+
+
+def _manager_from_template(service: str, node: Node, *, is_container: bool) -> ServiceManager:
+    """Return the manager for the operator's ``service`` command, with the node's directory and name filled in.
+
+    The command runs on the doctor's machine if the node is a container or has a local directory, else on its host.
+    """
+    template = service.replace("{directory}", shlex.quote(node.host_directory or ""))
+    template = template.replace("{node}", shlex.quote(node.name))
+    is_here = is_container or node.directory == node.host_directory
+    return _parse_service_command(template, is_here=is_here)
+
+
+def _systemd_manager(node: Node | None, nodes: Sequence[Node]) -> ServiceManager:
+    """Return systemd with the unit of a node. If that unit is unknown, it is guessed from the other ``nodes``."""
+    on_same_machine = [other for other in nodes if node is not None and node.shares_machine_with(other)]
+    return ServiceManager(after=(unit_of(node, nodes, on_same_machine),))
 
 
 def _parse_service_command(template: str, *, is_here: bool) -> ServiceManager:

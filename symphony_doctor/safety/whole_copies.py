@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from functools import cached_property, lru_cache
 from typing import Final
 
@@ -206,9 +206,7 @@ class WholeCopies(Assignments):
 
         Mirrors are omitted. A peer whose disk was not read is assumed to have its copy.
         """
-        streams_by_peer = {
-            peer: held_streams(node) for peer, node in self._nodes_by_peer.items() if are_stored_streams_known(node)
-        }
+        streams_by_peer = self._stored_streams_by_peer()
         incomplete_peers_by_stream = self._partial_copies
         assignments = self.assignments or self._live_assignments()
         peers_by_stream = {}
@@ -222,6 +220,12 @@ class WholeCopies(Assignments):
                     peers.append(peer)
             peers_by_stream[key] = _interned(frozenset(peers))
         return peers_by_stream
+
+    def _stored_streams_by_peer(self) -> dict[str, Collection[StreamKey]]:
+        """Return the streams that each peer stores, by its id. A peer whose stored streams are unknown is omitted."""
+        return {
+            peer: held_streams(node) for peer, node in self._nodes_by_peer.items() if are_stored_streams_known(node)
+        }
 
     @cached_property
     def _partial_copies(self) -> Mapping[StreamKey, frozenset[str]]:

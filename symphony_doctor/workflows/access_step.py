@@ -166,17 +166,13 @@ async def get_system_account(
     If options are missing, and in a dry run, raise ``RepairRefused`` with a command that has them and the ``wanted``
     options. Also raises ``DoctorError``.
     """
-    cluster = session.cluster
-    options = session.options
-    dialogue = session.dialogue
-    if not lacks_system_account(cluster, session.access):
+    if not lacks_system_account(session.cluster, session.access):
         return
 
     missing_options = _missing_key_options(session, accounts)
-    shells = {name: shell for name, shell in session.shells.items() if name not in lost}
-    plan = plan_key(cluster, session.access, shells, lost=lost or None)
-    # some servers accept the key already, so an unattended command can continue with that login
-    if plan is PUSH_ONLY and (missing_options or options.dry_run):
+    plan = _plan_key_without(session, lost)
+    if plan is PUSH_ONLY and _must_not_apply(session, missing_options):
+        # some servers accept the key already, so the command can continue with that login, and changes nothing here
         return
     if isinstance(plan, Refusal):
         reason = plan.reason if is_alone else refusal_with_next_command(session, plan, missing_options)
@@ -184,21 +180,53 @@ async def get_system_account(
 
     # restarting the plan's node can lose the messages of streams in memory, which the user must confirm separately
     may_lose_data = not is_alone and _has_unconfirmed_loss(session, plan)
-    if not dialogue.can_ask:
+    if not session.dialogue.can_ask:
         missing_options += _options_instead_of_questions(session, plan, may_lose_data=may_lose_data)
-    if is_alone and not _peers_share_system_account(session):
-        # the other nodes may have another system account, so the key is not pushed to them
-        plan = replace(plan, spreads=False)
+    if is_alone:
+        plan = _plan_for_primary_of_join(session, plan)
 
     _show_plan(session, (*plan.lines, next_work, *keys_lines(session, accounts)))
-    if missing_options or options.dry_run:
+    _require_permission(session, missing_options, wanted)
+    await _confirm_and_add_key(session, plan, may_lose_data=may_lose_data)
+
+
+def _plan_key_without(session: ChangeSession, lost: Sequence[str]) -> KeyPlan | Refusal:
+    """Plan how to add a signing key to the system account without using the ``lost`` nodes, which never return."""
+    shells = {name: shell for name, shell in session.shells.items() if name not in lost}
+    return plan_key(session.cluster, session.access, shells, lost=lost or None)
+
+
+def _must_not_apply(session: ChangeSession, missing_options: Sequence[str]) -> bool:
+    """Tell whether a plan may only be shown: this is a dry run, or options that would permit it are missing."""
+    return bool(missing_options) or session.options.dry_run
+
+
+def _plan_for_primary_of_join(session: ChangeSession, plan: KeyPlan) -> KeyPlan:
+    """Return the plan without the push of the key to the other nodes, if these may have another system account."""
+    return plan if _peers_share_system_account(session) else replace(plan, spreads=False)
+
+
+def _require_permission(session: ChangeSession, missing_options: Sequence[str], wanted: Sequence[str]) -> None:
+    """Raise ``RepairRefused`` in a dry run or if options are missing, with a command that would add the key.
+
+    That command has the ``missing_options``, and the ``wanted`` ones, which the work after the key needs.
+    """
+    if _must_not_apply(session, missing_options):
         command = offer(session, (*wanted, *missing_options), without="--dry-run")
         raise RepairRefused(f"no access to the system account. Nothing was changed. {command}")
+
+
+async def _confirm_and_add_key(session: ChangeSession, plan: KeyPlan, *, may_lose_data: bool) -> None:
+    """Apply the plan that adds a signing key to the system account. Raise ``Declined`` if the user does not agree.
+
+    If the restart ``may_lose_data``, the user must confirm that loss first. The plan was shown together with the
+    command's own work, so the command's next plan does not ask for a confirmation again.
+    """
+    dialogue = session.dialogue
     if may_lose_data and not dialogue.agrees_to_loss("Streams in memory lose their messages", plan.node):
         raise Declined("Nothing was changed")
     async with session.change() as change, adding_key(change, plan):
         dialogue.notify("The key stays, however the rest of the plan ends.\n")
-    # the user has confirmed ``next_work`` too, so the command's own plan does not ask again
     session.confirm_next_plan()
 
 

@@ -179,9 +179,7 @@ class NodeRemoval:
             cluster = self._cluster
         self._state = RemovalState(name, self._session)
         state = self._state
-        if not is_known(cluster, name) and not state.is_continued:
-            node_names = join_names(node.name for node in cluster.nodes)
-            raise UsageError(f"The cluster has no node {name}. Its nodes: {node_names}")
+        _require_known_node(cluster, name, state)
 
         leaving_node = find_node(cluster, name, state.addresses)
         removed_nodes = former_nodes(cluster)
@@ -277,8 +275,7 @@ class NodeRemoval:
         access = self._session.access
         inaccessible = [account for account in _changed_accounts(removal) if not access.can_log_in(account, cluster)]
         if inaccessible:
-            total = f" ({plural(len(inaccessible), 'account')} in all)" if len(inaccessible) > 1 else ""
-            yield f"Cannot change streams{total}: {missing_credentials(inaccessible[0], cluster)}"
+            yield _describe_missing_access(cluster, inaccessible)
         pausing = [] if self._accepted_risks.pauses else self._pausing_streams(removal)
         if pausing:
             yield f"These streams would pause while their node restarts: {first_few(pausing, 3)}."
@@ -348,6 +345,19 @@ class NodeRemoval:
 def _changed_accounts(removal: RemovalPlan) -> list[str]:
     """Return the accounts whose streams a plan changes, each once."""
     return list(dict.fromkeys(stream.account for stream in removal.streams if stream.changes))
+
+
+def _require_known_node(cluster: Cluster, name: str, state: RemovalState) -> None:
+    """Raise ``UsageError`` if the cluster has no node ``name``, unless an earlier call has begun to remove it."""
+    if not is_known(cluster, name) and not state.is_continued:
+        node_names = join_names(node.name for node in cluster.nodes)
+        raise UsageError(f"The cluster has no node {name}. Its nodes: {node_names}")
+
+
+def _describe_missing_access(cluster: Cluster, accounts: Sequence[str]) -> str:
+    """Say that the streams of these accounts cannot be changed, and which credentials the first account needs."""
+    total = f" ({plural(len(accounts), 'account')} in all)" if len(accounts) > 1 else ""
+    return f"Cannot change streams{total}: {missing_credentials(accounts[0], cluster)}"
 
 
 def _cleanup_advice(cluster: Cluster, node: Node | None, name: str) -> list[str]:

@@ -353,14 +353,7 @@ def plan_nodes(
     Raises ``InputError`` or ``UsageError`` if a file is unfit.
     """
     primary = nodes[0]
-    # the other nodes copy the primary's identity, so it must have one
-    if primary.nats is None or primary.config is None or primary.symphony is None:
-        raise InputError(
-            f"{primary.shell.name}: {primary.shell.directory} has no {NATS} and {SYMPHONY} with an identity. "
-            "Set up the primary first, and put it first on the command line"
-        )
-    if not primary.config.operators or primary.config.system_account is None:
-        raise InputError(f"{primary.shell.name}: {primary.config.path} has no operator and system_account")
+    primary_nats_config = _nats_config_with_identity(primary)
     names = _assign_given_names(nodes, inherited) if inherited else _choose_server_names(nodes, members, former)
     ports = _PortAllocator(nodes)
     networks = [_plan_network(node, name, nodes, ports) for node, name in zip(nodes, names, strict=True)]
@@ -369,7 +362,7 @@ def plan_nodes(
     member_configs = _configs_of_members(nodes[1:], names[1:], members)
     hosts_of_primary = {primary.address, _route_host(primary, networks[0], nodes)} - {""}
     # the primary's nats.config as the template for the other nodes, with what is needed to adapt it to them
-    origin = PeerTemplate(primary.nats, primary.shell.directory, member_configs, frozenset(hosts_of_primary))
+    origin = PeerTemplate(primary_nats_config, primary.shell.directory, member_configs, frozenset(hosts_of_primary))
     planned_nodes = []
     for index, (node, network) in enumerate(zip(nodes, networks, strict=True)):
         routes_to_others = (*route_urls[:index], *route_urls[index + 1 :])
@@ -377,6 +370,21 @@ def plan_nodes(
         is_member = index == 0 or network.server_name in members
         planned_nodes.append(_plan_node(node, primary, origin, routed_network, ports, is_member=is_member))
     return tuple(planned_nodes)
+
+
+def _nats_config_with_identity(primary: NodeConfiguration) -> str:
+    """Return the text of the primary's nats.config. Raise ``InputError`` if the primary has no identity to pass on.
+
+    The other nodes copy that identity: symphony.config, and the operator and the system account in nats.config.
+    """
+    if primary.nats is None or primary.config is None or primary.symphony is None:
+        raise InputError(
+            f"{primary.shell.name}: {primary.shell.directory} has no {NATS} and {SYMPHONY} with an identity. "
+            "Set up the primary first, and put it first on the command line"
+        )
+    if not primary.config.operators or primary.config.system_account is None:
+        raise InputError(f"{primary.shell.name}: {primary.config.path} has no operator and system_account")
+    return primary.nats
 
 
 def _configs_of_members(nodes: Sequence[NodeConfiguration], names: Sequence[str], members: frozenset[str]) -> list[str]:
@@ -419,10 +427,12 @@ def _plan_node(
     template.
     """
     file = f"{node.shell.name}: {node.shell.path(NATS)}"
+    # the nats.config that the node keeps; None if it gets the primary's
+    own_text = node.nats if is_member else None
     omitted: tuple[str, ...] = ()
     try:
-        if is_member and node.nats is not None:
-            text = clustered_config(node.nats, network, file)
+        if own_text is not None:
+            text = clustered_config(own_text, network, file)
         else:
             text = joining_config(origin, _destination(node, primary, network, ports), network, file)
             # the primary's settings that the node does not get, because their values fit only the primary's machine
@@ -430,16 +440,35 @@ def _plan_node(
     except (EditError, FormatError) as error:
         raise InputError(f"cannot change {file} safely: {error}. Nothing was changed") from None
     config = read_config(text, file, network.server_name)
-    if is_member and node.nats is not None and node.config is not None and _has_routes_already(node.config, config):
-        # its file stays as it is, byte for byte
-        text = node.nats
-        config = node.config
+    if own_text is not None:
+        text, config = _unedited_if_sufficient(node, text, config)
     if _count_routes(config) != len(network.routes):
         raise InputError(f"{file}: cannot set the routes. Nothing was changed")
     ui_port = ports.ui(node)
-    symphony = node.symphony if is_member and node.symphony else _with_ui_port(primary.symphony or b"", ui_port, file)
+    symphony = _planned_symphony_config(node, primary, ui_port, file, is_member=is_member)
     after = replace(node, nats=text, symphony=symphony, config=config, ui_port=ui_port)
     return PlannedNode(node, network, after, is_member, omitted)
+
+
+def _unedited_if_sufficient(
+    member: NodeConfiguration, edited_text: str, edited_config: NatsConfig
+) -> tuple[str, NatsConfig]:
+    """Return the text and the parsed form of the nats.config that a member of the cluster should have.
+
+    If its present file has the routes of the edited one already, the present file stays as it is, byte for byte.
+    """
+    if member.nats is not None and member.config is not None and _has_routes_already(member.config, edited_config):
+        return member.nats, member.config
+    return edited_text, edited_config
+
+
+def _planned_symphony_config(
+    node: NodeConfiguration, primary: NodeConfiguration, ui_port: int | None, file: str, *, is_member: bool
+) -> bytes:
+    """Return a node's symphony.config. A member keeps its own; any other node gets the primary's, with ``ui_port``."""
+    if is_member and node.symphony:
+        return node.symphony
+    return _with_ui_port(primary.symphony or b"", ui_port, file)
 
 
 def _count_routes(config: NatsConfig) -> int:

@@ -288,15 +288,8 @@ class Ledger(Struct, frozen=True):
             return False
         lacks_data = bool(kinds & {DifferenceKind.MESSAGES, DifferenceKind.POSITION})
         if lacks_data:
-            # Copying the stream again is the only safe repair here, because any other could make a replica that lacks
-            # messages the leader. ``hand_over`` first makes a server with all data the leader. It returns the name of
-            # that server, or an empty text if it has failed
-            complete_server = await self.hand_over(record, recorded, replicas, differences) if replica_count > 1 else ""
-            if not complete_server:
-                return False
-            self.notify(f"{differences[0].text}; copying the stream again from {complete_server}")
-            await scaling.scale(self.account, name, replica_count, only_on=complete_server)
-            return True
+            # any other repair could make a replica that lacks messages the leader, so none is tried if this one fails
+            return await self._copy_from_complete_server(record, recorded, replicas, differences, replica_count)
         info = await self.account.stream(name)
         # the doctor keeps a note in the stream's configuration while it scales the stream
         is_scaling_unfinished = scaling_note_of(info.config) is not None
@@ -309,6 +302,28 @@ class Ledger(Struct, frozen=True):
             await step_down(self.account, name)
             return True
         return False
+
+    async def _copy_from_complete_server(
+        self,
+        record: LedgerRecord,
+        recorded: StreamCopy,
+        replicas: Mapping[str, int],
+        differences: Sequence[LedgerDifference],
+        replica_count: int,
+    ) -> bool:
+        """Replace the replicas of the ``recorded`` stream with copies from the server that has all its data.
+
+        That server first becomes the leader. The stream is then scaled down to it, and up to ``replica_count`` again.
+        Return false if the stream has a single replica, or if no server with all data could be made the leader.
+        """
+        if replica_count <= 1:
+            return False
+        complete_server = await self.hand_over(record, recorded, replicas, differences)
+        if not complete_server:
+            return False
+        self.notify(f"{differences[0].text}; copying the stream again from {complete_server}")
+        await scaling.scale(self.account, recorded.name, replica_count, only_on=complete_server)
+        return True
 
     async def hand_over(
         self,

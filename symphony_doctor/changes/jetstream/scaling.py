@@ -105,32 +105,70 @@ async def scale(
     Raises ``RepairRefused`` before any change if no way is safe, later ``RepairFailed``.
     """
     info = info or await account.stream(stream)
-    earlier_mark = scaling_note_of(info.config)
-    is_continuation = earlier_mark is not None
+    earlier_note = scaling_note_of(info.config)
+    is_continuation = earlier_note is not None
     info = await _await_unfinished_change(account, info, is_continuation=is_continuation)
-    keeps_all_replicas = not only_on and replicas >= info.members
-    if is_continuation and keeps_all_replicas:
-        # the interrupted call may have ended before it restarted the sources
-        info = await _restart_sources(account, info)
+    if is_continuation:
+        info = await _catch_up_on_source_restart(account, info, replicas, only_on)
     config = without_scaling_note(info.config)
-    if only_on and info.cluster.leader != only_on:
-        raise RepairRefused(f"{only_on} is not the leader of stream {stream}")
 
-    # servers place replicas only when the configured count grows. To replace or add replicas, the stream therefore
-    # goes down to this count first; None if that is not needed
-    first_down_to = 1 if only_on else _count_before_placing(info, replicas)
+    first_down_to = _count_to_scale_down_to_first(stream, info, replicas, only_on)
     needs_no_update = not is_continuation and first_down_to is None and config["num_replicas"] == replicas
     if needs_no_update:
         await settle(account, info, replicas)
         return
 
+    note = await _check_and_plan_scaling(
+        account, info, replicas, first_down_to, earlier_note, may_skip_sourced=may_skip_sourced
+    )
+    await _resize(account, info, note, first_down_to)
+
+
+async def _catch_up_on_source_restart(
+    account: JetStreamClient, info: StreamInfo, replicas: int, only_on: str
+) -> StreamInfo:
+    """Restart the sources of a stream, which an interrupted scaling may not have done yet. Return the stream's info.
+
+    Do nothing if the scaling that follows drops replicas: it keeps only the one on ``only_on``, or fewer ``replicas``
+    than the stream has.
+    """
+    keeps_all_replicas = not only_on and replicas >= info.members
+    return await _restart_sources(account, info) if keeps_all_replicas else info
+
+
+def _count_to_scale_down_to_first(stream: str, info: StreamInfo, replicas: int, only_on: str) -> int | None:
+    """Return the replica count to which a stream must go down before it gets ``replicas``; ``None`` if it need not.
+
+    Servers place replicas only when the configured count grows. So a stream that lacks configured replicas first goes
+    down to the number that it has. A stream whose replica on ``only_on`` must replace all others goes down to 1. That
+    keeps the leader's replica, so ``RepairRefused`` is raised if ``only_on`` is not the leader.
+    """
+    if not only_on:
+        return _count_before_placing(info, replicas)
+    if info.cluster.leader != only_on:
+        raise RepairRefused(f"{only_on} is not the leader of stream {stream}")
+    return 1
+
+
+async def _check_and_plan_scaling(
+    account: JetStreamClient,
+    info: StreamInfo,
+    replicas: int,
+    first_down_to: int | None,
+    earlier_note: ScalingNote | None,
+    *,
+    may_skip_sourced: bool,
+) -> ScalingNote:
+    """Raise ``RepairRefused`` unless a stream can safely go down to ``first_down_to``, if set, then to ``replicas``.
+
+    Return the note for the stream's metadata, which has the target and what must be restored at the end. An
+    ``earlier_note`` means that an interrupted scaling is continued, which is not checked for scaling up again.
+    """
     adds_replicas = replicas > (first_down_to or info.members)
-    if adds_replicas and not is_continuation:
-        _check_scaling_up(stream, config, info)
+    if adds_replicas and earlier_note is None:
+        _check_scaling_up(info.name, without_scaling_note(info.config), info)
     await _check_scaling_down(account, info, first_down_to or replicas, may_skip_sourced=may_skip_sourced)
-    # the ``ScalingNote`` for this call: its target, and what must be restored at the end
-    mark = _new_mark(info, replicas, earlier_mark, adds_replicas=adds_replicas)
-    await _resize(account, info, mark, first_down_to)
+    return _new_mark(info, replicas, earlier_note, adds_replicas=adds_replicas)
 
 
 async def _await_unfinished_change(account: JetStreamClient, info: StreamInfo, *, is_continuation: bool) -> StreamInfo:
@@ -251,24 +289,53 @@ async def _resize(account: JetStreamClient, info: StreamInfo, mark: ScalingNote,
     consumers_to_limit = await _consumers_to_limit(account, info, mark) if start_count == 1 < target_count else []
     # servers scale consumers down with their stream, but not up again
     former_consumers = await account.consumers(stream) if first_down_to else ()
-    has_origins = bool(info.config.get("mirror") or info.config.get("sources"))
+    has_origins = _is_mirror_or_has_sources(info)
     intermediate_counts = stages(info.config, asdict(info.state), info.version, start_count, target_count)
     has_several_steps = bool(first_down_to or consumers_to_limit or intermediate_counts)
-    # restoring interest retention, regaining contact with mirrored or sourced streams, or correcting the peers
-    has_work_afterwards = mark.is_held or has_origins or _needs_second_update(account, info, start_count, target_count)
-    needs_mark = scaling_note_of(info.config) is not None or has_several_steps or has_work_afterwards
+    needs_mark = _must_store_note(account, info, mark, start_count, has_several_steps=has_several_steps)
 
     first_counts = _first_counts(first_down_to, pins_consumers=bool(consumers_to_limit))
     counts = [*first_counts, *intermediate_counts, target_count]
     updates = _ReplicaUpdates(account, info, mark, consumers_to_limit, needs_mark)
     await _step_through(updates, counts, intermediate_counts)
 
-    for consumer in former_consumers:
-        if _must_regain_replicas(consumer.config, lowest_count=first_down_to or 1, final_count=target_count):
-            await account.update_consumer(stream, consumer.config)
+    await _restore_consumer_counts(account, stream, former_consumers, start_count, target_count)
     # the updates can have found further consumers to limit, so their ``needs_mark`` is the current one
     if updates.needs_mark:
         await _finish_scaling(account, stream, has_origins=has_origins)
+
+
+def _is_mirror_or_has_sources(info: StreamInfo) -> bool:
+    return bool(info.config.get("mirror") or info.config.get("sources"))
+
+
+def _must_store_note(
+    account: JetStreamClient, info: StreamInfo, note: ScalingNote, start_count: int, *, has_several_steps: bool
+) -> bool:
+    """Tell whether a scaling must store its ``note`` in the stream's metadata, so that a later call can continue it.
+
+    It must whenever an interruption could leave work undone: the scaling takes several updates, an earlier scaling has
+    left its note, or work follows the last update. That work is to restore interest retention (``is_held``), to regain
+    contact with mirrored or sourced streams, or to tell the replicas their peers in a second update.
+    """
+    has_work_afterwards = (
+        note.is_held
+        or _is_mirror_or_has_sources(info)
+        or _needs_second_update(account, info, start_count, note.replicas)
+    )
+    return scaling_note_of(info.config) is not None or has_several_steps or has_work_afterwards
+
+
+async def _restore_consumer_counts(
+    account: JetStreamClient, stream: str, former_consumers: Iterable[ConsumerInfo], lowest_count: int, final_count: int
+) -> None:
+    """Give consumers their former replica counts back, after their stream went down to ``lowest_count`` and up again.
+
+    Servers scale consumers down with their stream, but not up again.
+    """
+    for consumer in former_consumers:
+        if _must_regain_replicas(consumer.config, lowest_count=lowest_count, final_count=final_count):
+            await account.update_consumer(stream, consumer.config)
 
 
 def _must_regain_replicas(former_config: Mapping[str, Any], lowest_count: int, final_count: int) -> bool:

@@ -101,11 +101,8 @@ class JoinPlan(Struct, frozen=True):
             article = "a" if now.grows else "no"
             return f"{self.nodes[0].name} has {article} quorum now"
         for old, new in zip(self.nodes, now.nodes, strict=True):
-            if (old.before.nats, old.before.symphony) != (new.before.nats, new.before.symphony):
-                return f"the configuration of {old.name} was edited"
-            if old.is_member != new.is_member:
-                verb = "joined" if new.is_member else "left"
-                return f"{old.name} has {verb} the cluster"
+            if node_change := _describe_node_change(old, new):
+                return node_change
         confirmed_losses = self.loss_texts
         new_losses = (text for key, text in now.loss_texts.items() if key not in confirmed_losses)
         return next(new_losses, "")
@@ -114,6 +111,47 @@ class JoinPlan(Struct, frozen=True):
     def loss_texts(self) -> dict[tuple[str, str], str]:
         """Return the description of each loss, by account and name."""
         return {loss.key: loss.text for loss in self.losses}
+
+
+def _describe_node_change(old: PlannedNode, new: PlannedNode) -> str:
+    """Say how a node's present files or its membership have changed between two plans; empty if they have not."""
+    if (old.before.nats, old.before.symphony) != (new.before.nats, new.before.symphony):
+        return f"the configuration of {old.name} was edited"
+    if old.is_member != new.is_member:
+        verb = "joined" if new.is_member else "left"
+        return f"{old.name} has {verb} the cluster"
+    return ""
+
+
+class _JoinSurvey(Struct, frozen=True):
+    """What was read about the nodes of a join and about the primary's cluster, before the kind of join is decided."""
+
+    files: Sequence[NodeConfiguration]
+    """the present configuration of each node; the primary is the first"""
+    replaced: Sequence[str]
+    """the names of the lost servers"""
+    torn: Collection[str]
+    """the replaced servers that are among the new nodes, and have streams but no Raft state"""
+    access: Request
+    primary: ServerState
+    members: frozenset[str]
+    """the meta leader and its peers; empty unless the primary is in a cluster with a quorum"""
+    cluster: Cluster
+    streams: tuple[StreamRecord, ...]
+
+    @property
+    def needs_key(self) -> bool:
+        """Tell whether the join must make its own signing key, since no system-account credentials were given."""
+        return self.access.credentials is None
+
+
+class _JoinLayout(Struct, frozen=True):
+    """The nodes of a join with their new files, and the copies of the primary's store that the join makes."""
+
+    nodes: tuple[PlannedNode, ...]
+    store_bytes: int = 0
+    """the size of one copy; 0 if none is made"""
+    new_nodes_get_store: bool = False
 
 
 async def plan_join(
@@ -136,8 +174,6 @@ async def plan_join(
     # the replaced servers that are among the new nodes, and have streams but no Raft state
     torn = await torn_among(files[1:], replaced)
     access = session.request
-    # no credentials of the system account were given
-    needs_key = access.credentials is None
     if access.credentials is not None:
         state, leader, streams = await _query_primary(files[0], access, access.credentials, replaced, torn)
     elif replaced:
@@ -152,71 +188,114 @@ async def plan_join(
     cluster = await _observe_members(session, nodes, access, reads_meta_log=bool(replaced))
     # flag the mirrors in memory that their origins fill again, so that they do not count as data to keep
     streams = with_refills(streams, refillable_mirrors(cluster))
+    survey = _JoinSurvey(files, replaced, torn, access, state, members, cluster, streams)
 
-    store_bytes = 0
-    new_nodes_get_store = False
     if leader is not None:
-        # A cluster with a quorum gets more nodes. The replaced peers must be down, all other peers must be listed and
-        # up, and no node may have a stream that the meta group does not know
-        require_lost(cluster, files, members, replaced)
-        _require_all_members(files, leader, replaced)
-        _require_all_assigned(cluster)
+        _require_extensible_cluster(survey, leader)
+        layout = _JoinLayout(nodes)
     else:
-        # there is no meta leader; refuse a NATS version with which the doctor was not tested
-        await require_tested(nodes, access, state.version)
-        # the last node of a cluster has the assignments of the meta group, which the new nodes need too
-        new_nodes_get_store = state.is_clustered and (needs_key or bool(Prediction(cluster).assignments))
-        if new_nodes_get_store:
-            require_quorum_nodes(nodes[0].name, cluster, len(nodes) - 1, replaced, torn)
-            # the new nodes take the names of the lost ones, so a new route password keeps the lost machines out
-            nodes = with_new_route_password(plan_nodes(files, inherited=replaced), mark)
-        elif replaced:
-            raise UsageError(f"--replace: {nodes[0].name} is not in a cluster")
-        else:
-            await _require_adoptable(nodes[0], state, streams)
-        # the primary always gets a backup of its store
-        nodes_with_copy = nodes if new_nodes_get_store else nodes[:1]
-        store_bytes = await require_room(nodes_with_copy, streams, state.version)
+        layout = await _lay_out_without_quorum(survey, nodes, mark)
+    return await _complete_plan(survey, layout, session)
 
+
+def _require_extensible_cluster(survey: _JoinSurvey, leader: ServerState) -> None:
+    """Refuse to add nodes to a cluster with a quorum, unless its members can safely get new routes.
+
+    The replaced peers must be down, all other peers must be listed and up, and no node may have a stream that the meta
+    group does not know, because a restart would delete that stream.
+    """
+    require_lost(survey.cluster, survey.files, survey.members, survey.replaced)
+    _require_all_members(survey.files, leader, survey.replaced)
+    _require_all_assigned(survey.cluster)
+
+
+async def _lay_out_without_quorum(survey: _JoinSurvey, nodes: tuple[PlannedNode, ...], join_id: str) -> _JoinLayout:
+    """Decide which nodes get a copy of the store of a primary that has no meta leader, or refuse the join.
+
+    The primary is either the last node of a cluster, or a single instance. In the first case, the new nodes take the
+    names of the lost ones and get a copy of its store. In both cases, the primary needs room for a backup of its store.
+    """
+    primary = survey.primary
+    # refuse a NATS version with which the doctor was not tested
+    await require_tested(nodes, survey.access, primary.version)
+    if _is_last_node_of_cluster(survey):
+        require_quorum_nodes(nodes[0].name, survey.cluster, len(nodes) - 1, survey.replaced, survey.torn)
+        # the new nodes take the names of the lost ones, so a new route password keeps the lost machines out
+        renamed_nodes = with_new_route_password(plan_nodes(survey.files, inherited=survey.replaced), join_id)
+        store_bytes = await require_room(renamed_nodes, survey.streams, primary.version)
+        return _JoinLayout(renamed_nodes, store_bytes, new_nodes_get_store=True)
+
+    if survey.replaced:
+        raise UsageError(f"--replace: {nodes[0].name} is not in a cluster")
+    await _require_adoptable(nodes[0], primary, survey.streams)
+    store_bytes = await require_room(nodes[:1], survey.streams, primary.version)
+    return _JoinLayout(nodes, store_bytes)
+
+
+def _is_last_node_of_cluster(survey: _JoinSurvey) -> bool:
+    """Tell whether a primary without a quorum has stream assignments of a meta group, which the new nodes need too.
+
+    Without the system account, this is assumed for every primary that runs in cluster mode.
+    """
+    return survey.primary.is_clustered and (survey.needs_key or bool(Prediction(survey.cluster).assignments))
+
+
+async def _complete_plan(survey: _JoinSurvey, layout: _JoinLayout, session: ChangeSession) -> JoinPlan:
+    """Return the plan of a join whose nodes are laid out, after the checks that all kinds of join have in common.
+
+    The plan also says what the join costs: the streams on the new nodes that are moved aside, the data that is lost,
+    and the streams that get too few replicas. Raises ``UsageError`` or ``InputError`` to refuse the join.
+    """
+    nodes = layout.nodes
+    primary = survey.primary
     # the certificate files that each node must get from the members
     tls_files = {node.name: await certificate_copies(node, nodes) for node in nodes}
     await require_usable_directories(nodes)
-    # the files of the running nodes also show the streams that only replaced nodes had
-    keys_on_disk = stream_keys(cluster) if replaced else ()
-    cluster_streams = {stream.key for stream in streams}.union(keys_on_disk)
-    unused_stream_counts = await _unused_stream_counts(nodes, files[0], cluster_streams, replaced, torn)
+    unused_stream_counts = await _unused_stream_counts(
+        nodes, survey.files[0], _known_stream_keys(survey), survey.replaced, survey.torn
+    )
 
     replacement = None
     losses = list[NamedLoss]()
-    if replaced:
+    if survey.replaced:
         await _require_resolvable_routes(nodes)
         replacement, losses = plan_replacement(
-            cluster, nodes, replaced, inherits=new_nodes_get_store, needs_key=needs_key
+            survey.cluster, nodes, survey.replaced, inherits=layout.new_nodes_get_store, needs_key=survey.needs_key
         )
-    if needs_key:
+    if survey.needs_key:
         # the join must read and compare all streams, which without credentials needs the operator's seed
         _require_operator_seed(session)
-    if not state.leader:
+    has_quorum = bool(primary.leader)
+    if not has_quorum:
         # only a cluster with a quorum keeps serving; any other primary restarts
-        losses += restart_losses(streams, state, nodes[0].network.cluster_name)
+        losses += restart_losses(survey.streams, primary, nodes[0].network.cluster_name)
     # find the streams for whose additional replicas the joined cluster will lack storage
-    room = await _future_room(cluster, nodes, streams, state, store_bytes)
-    streams_without_room = without_room(room, with_own_data(streams), replicas_wanted(len(nodes)))
+    room = await _future_room(survey.cluster, nodes, survey.streams, primary, layout.store_bytes)
+    streams_without_room = without_room(room, with_own_data(survey.streams), replicas_wanted(len(nodes)))
 
     return JoinPlan(
         nodes=nodes,
-        grows=bool(state.leader),
-        state=state,
-        streams=streams,
+        grows=has_quorum,
+        state=primary,
+        streams=survey.streams,
         held=unused_stream_counts,
-        size=store_bytes,
-        inherits=new_nodes_get_store,
+        size=layout.store_bytes,
+        inherits=layout.new_nodes_get_store,
         losses=tuple(losses),
         limited=streams_without_room,
         replacement=replacement,
         warning=await orphan_warning([node for node in nodes if node.is_member]),
         tls_files=tls_files,
     )
+
+
+def _known_stream_keys(survey: _JoinSurvey) -> set[tuple[str, str]]:
+    """Return the account and the name of each stream of the primary's cluster.
+
+    No server reports a stream that only replaced nodes had, but the files of the running nodes still show it.
+    """
+    keys_on_disk = stream_keys(survey.cluster) if survey.replaced else ()
+    return {stream.key for stream in survey.streams}.union(keys_on_disk)
 
 
 async def _observe_members(
@@ -282,13 +361,11 @@ async def _future_room(
     current_room = Room.of_cluster(cluster)
     has_quorum = bool(primary.leader)
     primary_node = nodes[0]
-    member_names = {node.name for node in nodes if node.is_member}
     uses = _stream_uses(streams, nodes, has_quorum=has_quorum)
 
-    node_rooms = [room for room in current_room.nodes if has_quorum and room.name in member_names]
-    for node in nodes:
-        keeps_running = has_quorum and node.is_member
-        if node.after.config is None or keeps_running:
+    node_rooms = _present_rooms_of_members(current_room, nodes) if has_quorum else []
+    for node in _nodes_that_start_anew(nodes, has_quorum=has_quorum):
+        if node.after.config is None:
             continue
         free_bytes = await free_beside_copy(node, primary_node, copy_bytes)
         memory_bytes = await _system_memory(node.shell)
@@ -305,6 +382,17 @@ async def _future_room(
         )
         node_rooms.append(node_room)
     return Room.of(node_rooms, current_room.accounts.values(), uses)
+
+
+def _present_rooms_of_members(room: Room, nodes: Sequence[PlannedNode]) -> list[NodeRoom]:
+    """Return the present storage limits and use of those ``nodes`` that are in the primary's cluster already."""
+    member_names = {node.name for node in nodes if node.is_member}
+    return [node_room for node_room in room.nodes if node_room.name in member_names]
+
+
+def _nodes_that_start_anew(nodes: Sequence[PlannedNode], *, has_quorum: bool) -> list[PlannedNode]:
+    """Return the nodes that a join starts with new files: all except the members of a cluster with a quorum."""
+    return [node for node in nodes if not (has_quorum and node.is_member)]
 
 
 def _stream_uses(streams: Sequence[StreamRecord], nodes: Sequence[PlannedNode], *, has_quorum: bool) -> list[StreamUse]:
@@ -445,15 +533,21 @@ async def _unused_stream_counts(
         in_cluster_accounts = [(account, name) for account, name in on_disk if account in cluster_accounts]
         if node.name in torn:
             await require_nothing_newer(node.before, primary)
-        elif node.name in replaced and in_cluster_accounts:
-            raise InputError(
-                f"{node.name}: {node.before.store} has {len(in_cluster_accounts)} streams of this cluster, so its disk "
-                "is not lost. Start this node, or move the directory away if it is not needed"
-            )
+        elif node.name in replaced:
+            _require_lost_disk(node, in_cluster_accounts)
         _require_known_streams(node, in_cluster_accounts, cluster_streams)
         if on_disk:
             counts[node.name] = len(on_disk)
     return counts
+
+
+def _require_lost_disk(node: PlannedNode, streams_of_cluster: Sequence[tuple[str, str]]) -> None:
+    """Raise ``InputError`` if a node that is said to be lost still has streams of the cluster on its disk."""
+    if streams_of_cluster:
+        raise InputError(
+            f"{node.name}: {node.before.store} has {len(streams_of_cluster)} streams of this cluster, so its disk "
+            "is not lost. Start this node, or move the directory away if it is not needed"
+        )
 
 
 def _require_known_streams(

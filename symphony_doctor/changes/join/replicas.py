@@ -168,34 +168,44 @@ class Replication:
                 progress.end((account, name))
 
             await for_each(scale_stream, replica_counts)
-            # A stream without room is not compared if it lacks some of its configured replicas, because the ledger
-            # would wait for those replicas in vain.
-            comparable = [
-                stream
-                for stream in before_scaling.streams
-                if (account, stream.name) not in room_refusals or len(stream.members) >= replica_counts[stream.name]
-            ]
-            differences = await ledger.verify(replace(before_scaling, streams=tuple(comparable)), replica_counts)
-
-            # the streams that the scaling has left intact must also match their state before the join
-            intact_names = {stream.name for stream in comparable} - {difference.stream for difference in differences}
-            earlier_streams = [before_join[account, name] for name in intact_names if (account, name) in before_join]
-            earlier_record = LedgerRecord(
-                account, streams_that_must_survive(context.record, earlier_streams), before_scaling.full
-            )
-            differences += await compare_with_earlier(ledger, earlier_record, replica_counts)
-            self.compared.update((account, stream.name) for stream in comparable)
-            sentences.extend(dict.fromkeys(f"account {account}: {difference.text}" for difference in differences))
-
-        def note_missing_credentials(batch: Collection[StreamRecord]) -> None:
-            for stream in batch:
-                self.limited.setdefault(f"No credentials for account {stream.account}", []).append(stream.name)
+            comparable = _comparable_streams(before_scaling, replica_counts, room_refusals)
+            sentences.extend(await self._describe_differences(ledger, comparable, replica_counts, before_join))
 
         await context.in_accounts(
-            system, streams, scale_and_compare, len(context.nodes), skipped=note_missing_credentials
+            system, streams, scale_and_compare, len(context.nodes), skipped=self._note_missing_credentials
         )
         missing_streams = missing_stream_sentences(context.record, {stream.key for stream in served})
         return [*sentences, *missing_streams]
+
+    async def _describe_differences(
+        self,
+        ledger: Ledger,
+        before_scaling: LedgerRecord,
+        replica_counts: Mapping[str, int],
+        before_join: Mapping[tuple[str, str], StreamRecord],
+    ) -> list[str]:
+        """Compare the scaled streams of one account with their earlier states. Return a sentence on each difference.
+
+        Each stream must match its state just before the scaling. If it does, it must also match its state before the
+        join, which reveals what a restart has lost. The streams are added to ``compared``.
+        """
+        account = before_scaling.account
+        differences = await ledger.verify(before_scaling, replica_counts)
+
+        names = {stream.name for stream in before_scaling.streams}
+        intact_names = names - {difference.stream for difference in differences}
+        earlier_streams = [before_join[account, name] for name in intact_names if (account, name) in before_join]
+        earlier_record = LedgerRecord(
+            account, streams_that_must_survive(self._context.record, earlier_streams), before_scaling.full
+        )
+        differences += await compare_with_earlier(ledger, earlier_record, replica_counts)
+        self.compared.update((account, stream.name) for stream in before_scaling.streams)
+        return list(dict.fromkeys(f"account {account}: {difference.text}" for difference in differences))
+
+    def _note_missing_credentials(self, streams: Collection[StreamRecord]) -> None:
+        """Add streams to ``limited`` that cannot be scaled, because the doctor cannot log in to their account."""
+        for stream in streams:
+            self.limited.setdefault(f"No credentials for account {stream.account}", []).append(stream.name)
 
     async def _scale(self, ledger: Ledger, stream: str, replicas: dict[str, int], wanted: int) -> str:
         """Scale a stream up to ``wanted`` replicas, and store its resulting count in ``replicas``, by its name.
@@ -216,6 +226,22 @@ class Replication:
                 return str(error)
         replicas[stream] = max(wanted, replicas[stream])
         return ""
+
+
+def _comparable_streams(
+    record: LedgerRecord, replica_counts: Mapping[str, int], without_room_keys: Collection[tuple[str, str]]
+) -> LedgerRecord:
+    """Return the ``record`` of an account with only those streams that the ledger can compare after the scaling.
+
+    A stream is omitted if it lacks some of its configured replicas and has no room for them, because the ledger would
+    wait for those replicas in vain.
+    """
+    comparable = tuple(
+        stream
+        for stream in record.streams
+        if (record.account, stream.name) not in without_room_keys or len(stream.members) >= replica_counts[stream.name]
+    )
+    return replace(record, streams=comparable)
 
 
 def missing_stream_sentences(record: JoinRecord, now: Collection[tuple[str, str]]) -> list[str]:

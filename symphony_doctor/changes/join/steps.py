@@ -8,7 +8,7 @@ order and at any time, even without this program.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Final
 
 from msgspec.structs import replace
@@ -263,18 +263,10 @@ class Join:
         """
         context = self.context
         file_streams = [stream for stream in self.record.streams if stream.is_file]
-        # for each stream that was looked up, whether the cluster knows it
-        lookups: list[bool] = []
-
-        async def look_up(client: JetStreamClient, streams: Iterable[StreamRecord]) -> None:
-            for stream in streams:
-                info = await client.find_stream(stream.name)
-                lookups.append(info is not None and stream.created in {"", info.created})
 
         for start in range(0, len(file_streams), _STREAMS_PER_SAMPLE):
             sample = file_streams[start : start + _STREAMS_PER_SAMPLE]
-            # accounts without credentials are skipped
-            await context.in_accounts(system, sample, look_up, len(context.nodes), skipped=lambda _: None)
+            lookups = await self._look_up_streams(system, sample)
             if any(lookups):
                 return
             # streams were looked up, and the cluster knows none of them
@@ -286,6 +278,22 @@ class Join:
                 "cannot verify that the cluster knows the streams: no credentials for any of their accounts. "
                 "Use --temporary-keys or --repair-creds FILE"
             )
+
+    async def _look_up_streams(self, system: JetStreamClient, streams: Sequence[StreamRecord]) -> list[bool]:
+        """Tell for each of the ``streams`` whether the cluster knows it with its original creation time.
+
+        A stream with another creation time was created again by a client, and proves nothing. The streams of accounts
+        without credentials cannot be looked up, and have no entry in the result.
+        """
+        lookups: list[bool] = []
+
+        async def look_up(client: JetStreamClient, streams_of_account: Iterable[StreamRecord]) -> None:
+            for stream in streams_of_account:
+                info = await client.find_stream(stream.name)
+                lookups.append(info is not None and stream.created in {"", info.created})
+
+        await self.context.in_accounts(system, streams, look_up, len(self.context.nodes), skipped=lambda _: None)
+        return lookups
 
     async def _resume_service(self) -> None:
         """Ensure that all nodes run, and restore the memory streams."""

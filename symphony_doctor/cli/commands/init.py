@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
@@ -26,6 +26,7 @@ from symphony_doctor.output.terminal.interrupts import run_interruptible
 from symphony_doctor.output.terminal.output import check_writable, print_document, write_clean
 from symphony_doctor.output.terminal.prose import print_notice
 from symphony_doctor.sources.inventory_file import NAME
+from symphony_doctor.sources.nats.credentials import Credentials
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.remote.container_host import ContainerHost
 from symphony_doctor.sources.request import Request
@@ -101,18 +102,37 @@ def _top_level_entries(
 def _credential_entries(
     request: Request, cluster: Cluster, environment: Mapping[str, str]
 ) -> Iterator[InventoryTextEntry]:
-    """Yield the entry for the credentials of the request. Without any, yield the saved contexts of this cluster."""
+    """Yield the inventory entry that repeats the login of the request: by creds files, a context, or an nkey file.
+
+    If the request has none of these, yield entries for the saved `nats` contexts of this cluster.
+    """
     users = [user for user in (request.credentials, *request.further_credentials) if user is not None]
-    files = tuple(str(user.creds_file.absolute()) for user in users if user.creds_file is not None)
-    contexts = [user.label.removeprefix("context ") for user in users if user.label.startswith("context ")]
-    if files:
-        yield InventoryTextEntry("creds", files if len(files) > 1 else files[0])
-    elif contexts:
-        yield InventoryTextEntry("context", contexts[0])
-    elif users and users[0].nkey_file is not None:
-        yield InventoryTextEntry("nkey", str(users[0].nkey_file.absolute()))
+    entry = _creds_entry(users) or _given_context_entry(users) or _nkey_entry(users)
+    if entry is not None:
+        yield entry
     else:
         yield from _context_entries(cluster, environment)
+
+
+def _creds_entry(users: Sequence[Credentials]) -> InventoryTextEntry | None:
+    """Return the entry with the absolute paths of the users' creds files; ``None`` if no user has such a file."""
+    files = tuple(str(user.creds_file.absolute()) for user in users if user.creds_file is not None)
+    if not files:
+        return None
+    return InventoryTextEntry("creds", files if len(files) > 1 else files[0])
+
+
+def _given_context_entry(users: Sequence[Credentials]) -> InventoryTextEntry | None:
+    """Return the entry for the first user that comes from a `nats` context; ``None`` if none does."""
+    contexts = [user.label.removeprefix("context ") for user in users if user.label.startswith("context ")]
+    return InventoryTextEntry("context", contexts[0]) if contexts else None
+
+
+def _nkey_entry(users: Sequence[Credentials]) -> InventoryTextEntry | None:
+    """Return the entry with the absolute path of the first user's nkey file; ``None`` if it has no such file."""
+    if not users or users[0].nkey_file is None:
+        return None
+    return InventoryTextEntry("nkey", str(users[0].nkey_file.absolute()))
 
 
 def _context_entries(cluster: Cluster, environment: Mapping[str, str]) -> Iterator[InventoryTextEntry]:

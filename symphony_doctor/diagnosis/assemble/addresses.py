@@ -353,8 +353,10 @@ def _addresses_of_further_nodes(
     ``targets`` has the addresses of the known nodes, and ``probes`` has the greeting at each address.
     """
     route_lists = list(filter(None, routes_by_node.values()))
+    half_of_nodes = len(route_lists) / 2
+    # the absent peers whose address most nodes list, and for each absent peer the addresses that just half of them list
     peers_with_address: set[str] = set()
-    listed_by_half: dict[str, list[str]] = {}  # by absent peer
+    listed_by_half: dict[str, list[str]] = {}
     for address in addresses:
         if address in targets:
             continue
@@ -365,14 +367,25 @@ def _addresses_of_further_nodes(
             continue
         peers_named_like_host = absent_peers & _peer_ids_for_host(address)
         listing_count = sum(address in routes for routes in route_lists)
-        if 2 * listing_count > len(route_lists):
+        if listing_count > half_of_nodes:
             peers_with_address.update(peers_named_like_host)
             yield address, None
-        elif peers_named_like_host and 2 * listing_count == len(route_lists):
+        elif peers_named_like_host and listing_count == half_of_nodes:
             listed_by_half.setdefault(min(peers_named_like_host), []).append(address)
-    for peer, spellings in listed_by_half.items():
+    for address in _one_address_per_peer(listed_by_half, peers_with_address, targets):
+        yield address, None
+
+
+def _one_address_per_peer(
+    spellings_by_peer: Mapping[str, list[str]], peers_with_address: set[str], targets: Mapping[str, str]
+) -> Iterable[str]:
+    """Yield the most plausible spelling of the address of each peer, except for the ``peers_with_address``.
+
+    A second address for the same peer would make it count as two nodes. ``targets`` has the addresses of known nodes.
+    """
+    for peer, spellings in spellings_by_peer.items():
         if peer not in peers_with_address:
-            yield _most_plausible_spelling(spellings, targets), None
+            yield _most_plausible_spelling(spellings, targets)
 
 
 def _peer_ids_for_host(address: str) -> set[str]:

@@ -59,13 +59,13 @@ def complaint_of(pasted: str, given: Complaint) -> Complaint:
     whole_text = " ".join(words)
     has_stack = len(candidates) < len(lines)
     is_short_without_stack = not has_stack and len(whole_text) <= MAX_ERROR_CHARACTERS
-    if is_short_without_stack and (len(messages) <= 1 or known_error(whole_text)):
+    if is_short_without_stack and _is_single_error(messages, whole_text):
         return replace(given, error=whole_text)
 
     # of a huge text, only the end is compared with the known errors
     distinct_lines = _distinct_parts(candidates)
     last_lines = _tail(distinct_lines)
-    exceptions = _tail([line for line in distinct_lines if _EXCEPTION.search(line)])
+    exceptions = _last_exceptions(distinct_lines)
     all_with_stack = _exceptions_with_stack(lines, message_indexes)
     exceptions_with_stack = _tail(_distinct_parts(all_with_stack))
     error = _line_with_known_error(exceptions_with_stack, exceptions, last_lines)
@@ -73,6 +73,19 @@ def complaint_of(pasted: str, given: Complaint) -> Complaint:
         error = whole_text if is_short_without_stack else _last_exception_or_line(exceptions, distinct_lines)
     complaint = _with_names_of_wrappers(given, error, exceptions)
     return replace(complaint, error=error)
+
+
+def _is_single_error(messages: list[str], whole_text: str) -> bool:
+    """Tell whether a short text is one error: it has at most one message, or its joined lines are a known error.
+
+    A terminal wraps a long error into several lines, which look like several messages until they are joined.
+    """
+    return len(messages) <= 1 or bool(known_error(whole_text))
+
+
+def _last_exceptions(lines: list[str]) -> Sequence[str]:
+    """Return the lines that name an exception; of very many, only the last ones."""
+    return _tail([line for line in lines if _EXCEPTION.search(line)])
 
 
 def _last_exception_or_line(exceptions: Sequence[str], lines: Sequence[str]) -> str:

@@ -254,6 +254,16 @@ def _area_without_findings(name: str, results: list[CheckResult], report: Report
     fact = None if report.is_narrowed and skipped else fact_of(name, report)
     if fact is not None:
         return _area_with_fact(name, fact, _unexplained_skips(skipped, down))
+    return _area_by_check_status(name, results, skipped, report, down)
+
+
+def _area_by_check_status(
+    name: str, results: list[CheckResult], skipped: list[CheckResult], report: Report, down: frozenset[str]
+) -> Area:
+    """Return the overview row that says whether an area without findings was not checked, partly checked, or passed.
+
+    ``skipped`` are those of the area's ``results`` that could not run, and ``down`` are the nodes that are down.
+    """
     if _was_nothing_checked(results, skipped):
         return Area(
             name, AreaState.SKIPPED, f"not checked: {main_reason(skipped)}", is_optional=not _without_optional(skipped)

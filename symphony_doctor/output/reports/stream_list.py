@@ -128,17 +128,22 @@ def _fitting_columns(records: list[dict[str, str]], width: int) -> list[str]:
     # tabulate pads each header with two spaces, and puts two between columns
     padding = 2
     widths = {column: _column_width(records, column, padding) for column in _COLUMNS}
-
-    def table_width_without(hidden: set[str]) -> int:
-        return sum(widths[column] for column in _COLUMNS if column not in hidden) - padding
-
     hidden = {"faulty"}
     for dispensable in _DISPENSABLE:
-        if table_width_without(hidden) > width:
+        table_width = sum(widths[column] for column in _columns_without(hidden)) - padding
+        if table_width > width:
             hidden.add(dispensable)
-            if dispensable == "others" and any(record["faulty"] for record in records):
+            if dispensable == "others" and _has_faulty_replicas(records):
                 hidden.remove("faulty")
+    return _columns_without(hidden)
+
+
+def _columns_without(hidden: set[str]) -> list[str]:
     return [column for column in _COLUMNS if column not in hidden]
+
+
+def _has_faulty_replicas(records: list[dict[str, str]]) -> bool:
+    return any(record["faulty"] for record in records)
 
 
 def _column_width(records: list[dict[str, str]], column: str, padding: int) -> int:

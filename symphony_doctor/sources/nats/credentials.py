@@ -20,6 +20,7 @@ from symphony_doctor.formats.encodings import wide_encoding
 from symphony_doctor.formats.nats import jwt, nkey
 from symphony_doctor.formats.nats.permissions import Permissions
 from symphony_doctor.formats.nats.seeds import MadeUser
+from symphony_doctor.model.certificate import ClientTls
 from symphony_doctor.model.command import path_argument, shell_line
 from symphony_doctor.model.configuration import NatsConfig
 from symphony_doctor.model.evidence import Missing, Seen
@@ -62,17 +63,13 @@ class Tls(Struct, frozen=True):
         provided that they can be loaded.
         """
         tls_blocks = [config.client_tls for config in configs if config.client_tls is not None]
-        paths = chain.from_iterable((block.certificate, block.authorities) for block in tls_blocks)
-        local_files = [Path(path) for path in paths if path]
+        local_files = _certificate_files(tls_blocks)
         # the PEM contents of the certificates that this command has read on other hosts and in pods
         remote_contents = tuple(sorted(set(remote_certificates().values())))
         trusting_nodes = replace(self, of_nodes=tuple(local_files), of_remote_nodes=remote_contents)
-        block_with_key = next((block for block in tls_blocks if block.key), None)
-        if self.certificate is not None or block_with_key is None:
+        if self.certificate is not None:
             return trusting_nodes
-        # routes use the same certificate as their client certificate
-        as_node = replace(trusting_nodes, certificate=Path(block_with_key.certificate), key=Path(block_with_key.key))
-        return as_node if _can_be_loaded(as_node) else trusting_nodes
+        return _with_certificate_of_node(trusting_nodes, tls_blocks)
 
     def context(self, address: str = "") -> ssl.SSLContext:
         """Return an SSL context that verifies the server. Raises ``InputError``, which names the file."""
@@ -82,6 +79,24 @@ class Tls(Struct, frozen=True):
         is_local_node = bool(self.of_nodes or self.of_remote_nodes) and host in LOOPBACK_HOSTS
         checks_name = address not in self.forwarded and not is_local_node
         return _cached_context(replace(self, forwarded=frozenset()), modification_times, checks_name=checks_name)
+
+
+def _certificate_files(tls_blocks: Iterable[ClientTls]) -> list[Path]:
+    """Return the certificate files and the CA files that the tls blocks of some nodes name."""
+    paths = chain.from_iterable((block.certificate, block.authorities) for block in tls_blocks)
+    return [Path(path) for path in paths if path]
+
+
+def _with_certificate_of_node(tls: Tls, tls_blocks: Iterable[ClientTls]) -> Tls:
+    """Return ``tls`` with the certificate and key of the first node that has a key; unchanged if they cannot be loaded.
+
+    A node's certificate can serve as a client certificate, because the node uses it in that way for its routes.
+    """
+    block_with_key = next((block for block in tls_blocks if block.key), None)
+    if block_with_key is None:
+        return tls
+    as_node = replace(tls, certificate=Path(block_with_key.certificate), key=Path(block_with_key.key))
+    return as_node if _can_be_loaded(as_node) else tls
 
 
 def _can_be_loaded(tls: Tls) -> bool:

@@ -72,20 +72,31 @@ def _responders(client: ConnzEntry) -> Iterator[Responder]:
     """
     subscriptions = client.subscriptions_list_detail or ()
     # a NATS service subscribes to the discovery subjects of the service API
-    is_service = any(subscription.subject.startswith(_DISCOVERY_PREFIX) for subscription in subscriptions)
+    is_service = _subscribes_under(client, _DISCOVERY_PREFIX)
     # a client with an inbox publishes requests, so its messages need not be responses
-    has_inbox = any(subscription.subject.startswith(_INBOX) for subscription in subscriptions)
+    has_inbox = _subscribes_under(client, _INBOX)
     for subscription in subscriptions:
         is_internal = subscription.subject.startswith(("$", _INBOX))
         if is_internal:
             continue
         is_queue = bool(subscription.qgroup)
         is_declared = is_queue and (is_service or subscription.subject.startswith(_SYMPHONY_PREFIXES))
-        # ``msgs`` counts what the subscription has received, and ``in_msgs`` what the client has published. It must
-        # have answered 90 % of the requests, not counting the last one, which may still be in progress.
-        publishes_as_many = subscription.msgs > 0 and client.in_msgs >= max(1, 0.9 * (subscription.msgs - 1))
-        # a queue subscription is typical of a service, so it counts even if the client also sends requests
-        is_responding = publishes_as_many and (is_queue or not has_inbox)
-        if is_declared or is_responding:
+        if is_declared or _seems_to_respond(subscription.msgs, client.in_msgs, is_queue=is_queue, has_inbox=has_inbox):
             # $G is the global account, which has the clients without an account
             yield Responder(client.account or "$G", subscription.subject, is_declared)
+
+
+def _subscribes_under(client: ConnzEntry, prefix: str) -> bool:
+    """Tell whether a client has a subscription whose subject begins with ``prefix``."""
+    return any(subscription.subject.startswith(prefix) for subscription in client.subscriptions_list_detail or ())
+
+
+def _seems_to_respond(received: int, published: int, *, is_queue: bool, has_inbox: bool) -> bool:
+    """Tell whether a client has ``published`` enough messages to have answered those that a subscription ``received``.
+
+    It must have answered 90 % of them, not counting the last one, which may still be in progress. A client with an
+    inbox also publishes requests of its own, so the count proves nothing. The exception is a queue subscription, which
+    is typical of a service.
+    """
+    publishes_as_many = received > 0 and published >= max(1, 0.9 * (received - 1))
+    return publishes_as_many and (is_queue or not has_inbox)

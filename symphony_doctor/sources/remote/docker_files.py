@@ -157,11 +157,10 @@ class _Archives:
             is_link = real != posixpath.join(self._real_path(parent), name)
             status = PathStatus(_kind(entry), link=is_link)
             size = entry.size if entry is not None else None
-            # the kind "d" is a directory, and "f" a regular file. `_names` caches the listings
-            if wants_listing and status.kind == "d" and real not in self._names:
-                self._list_recursively(real)
-            if wants_content and entry is not None and status.kind == "f":
-                self._add_content(facts, path, real, entry)
+            if wants_listing:
+                self._cache_listing(real, status)
+            if wants_content:
+                self._add_content_if_file(facts, path, real, entry)
         except _CopyError:
             status = PathStatus(status.kind, readable=False)
         _record_status(facts, path, status)
@@ -171,6 +170,17 @@ class _Archives:
             facts.read.add(path)
         elif wants_listing:
             facts.names[path] = tuple(self._names.get(real, ()))
+
+    def _cache_listing(self, real_path: str, status: PathStatus) -> None:
+        """List a path into the cache ``_names``, if it is a directory and was not listed before."""
+        is_directory = status.kind == "d"
+        if is_directory and real_path not in self._names:
+            self._list_recursively(real_path)
+
+    def _add_content_if_file(self, facts: HostFacts, path: str, real_path: str, entry: tarfile.TarInfo | None) -> None:
+        """Add the content of a path to ``facts``, if the path exists and is a regular file."""
+        if entry is not None and _kind(entry) == "f":
+            self._add_content(facts, path, real_path, entry)
 
     def _add_content(self, facts: HostFacts, path: str, real_path: str, entry: tarfile.TarInfo) -> None:
         """Add the content and the modification time of a file to ``facts``, unless it is too large.

@@ -85,9 +85,7 @@ class KeyCommand(Struct, frozen=True):
         session = self.session
         dialogue = session.dialogue
         buckets = self._select_buckets(selection)
-        files: list[SavedFile] = []
-        for bucket in buckets:
-            files += bucket.saved.files
+        files = _saved_files(buckets)
         await asyncio.gather(asyncio.to_thread(require_intact, self.backup, files), session.observe())
         require_same_installation(self.backup.manifest, session.cluster)
         # by bucket, the data that the cluster had and the backup lacks
@@ -104,10 +102,13 @@ class KeyCommand(Struct, frozen=True):
             dialogue.show(key_text.plan_lines(self.backup, buckets, is_diff=self.is_diff))
             with_gaps = [bucket for bucket in buckets if bucket.saved.key in gaps]
             dialogue.show(gap_warning(bucket.label, gaps[bucket.saved.key]) for bucket in with_gaps)
-            has_keys_to_write = not self._is_read_only and any(bucket.pending for bucket in buckets)
-            if has_keys_to_write and dialogue.agrees():
+            if self._has_keys_to_write(buckets) and dialogue.agrees():
                 plan_id = await self._restore(clients, buckets, has_change_begun)
         return self._report(buckets, plan_id)
+
+    def _has_keys_to_write(self, buckets: list[BucketComparison]) -> bool:
+        """Tell whether this is a real restore, not a diff or a dry run, and any bucket has keys to write back."""
+        return not self._is_read_only and any(bucket.pending for bucket in buckets)
 
     def _report(self, buckets: list[BucketComparison], plan_id: str) -> int:
         """Show the result, and return the exit status. ``plan_id`` is empty unless a restore was applied.
@@ -122,11 +123,15 @@ class KeyCommand(Struct, frozen=True):
         if not self._is_read_only:
             if _has_work_left(buckets):
                 is_complete = False
-            undo_command = _command_with_same_access(self.session, "fix", "undo", plan_id) if plan_id else ""
-            dialogue.show(key_text.result_lines(buckets, undo_command, is_complete=is_complete))
+            self._show_restore_result(buckets, plan_id, is_complete=is_complete)
         if dialogue.is_json:
             write_json(key_text.document(self.backup, buckets, plan_id) | {"complete": is_complete}, dialogue.secrets)
         return 0 if is_complete else 1
+
+    def _show_restore_result(self, buckets: list[BucketComparison], plan_id: str, *, is_complete: bool) -> None:
+        """Show the result of a restore. If it was applied, it has a ``plan_id``, and its undo command is shown too."""
+        undo_command = _command_with_same_access(self.session, "fix", "undo", plan_id) if plan_id else ""
+        self.session.dialogue.show(key_text.result_lines(buckets, undo_command, is_complete=is_complete))
 
     def _select_buckets(self, selection: RestoreSelection) -> list[BucketComparison]:
         """Return an empty comparison for each selected bucket.
@@ -239,11 +244,7 @@ class KeyCommand(Struct, frozen=True):
         try:
             cannot_log_in = session.options.dry_run and accounts_needing_keys(session, [comparison.saved.account])
             if cannot_log_in:
-                await comparison.read()
-                diff_command = self._backup_command("diff", comparison)
-                comparison.advice = ["A dry run adds no signing key. To compare the keys, run:", diff_command]
-                if not self.is_diff:
-                    require_single_writes(comparison.saved.config)
+                await self._read_saved_keys_only(comparison)
                 return
             async with self._writer(clients, comparison) as writer:
                 # this fails if the bucket does not exist, before its archive is read
@@ -255,12 +256,27 @@ class KeyCommand(Struct, frozen=True):
             comparison.error = str(error)
             comparison.advice = ["To plan its replacement, run:", self._backup_command("restore", comparison)]
         except (RequestFailed, RepairRefused) as error:
-            if isinstance(error, RequestFailed) and error.code == Code.NO_STREAM:
-                comparison.error = "The bucket does not exist"
-                comparison.advice = ["To restore it as a whole, run:", self._backup_command("restore", comparison)]
-            else:
-                comparison.error = str(error)
-                comparison.advice = []
+            self._note_failure(comparison, error)
+
+    async def _read_saved_keys_only(self, comparison: BucketComparison) -> None:
+        """Read a bucket's keys from the backup, in a dry run that cannot log in to compare them with the cluster.
+
+        For a restore, also check that the saved configuration of the bucket allows writing single keys.
+        """
+        await comparison.read()
+        diff_command = self._backup_command("diff", comparison)
+        comparison.advice = ["A dry run adds no signing key. To compare the keys, run:", diff_command]
+        if not self.is_diff:
+            require_single_writes(comparison.saved.config)
+
+    def _note_failure(self, comparison: BucketComparison, error: RequestFailed | RepairRefused) -> None:
+        """Record why a bucket could not be compared. If it does not exist, advise restoring it as a whole."""
+        if isinstance(error, RequestFailed) and error.code == Code.NO_STREAM:
+            comparison.error = "The bucket does not exist"
+            comparison.advice = ["To restore it as a whole, run:", self._backup_command("restore", comparison)]
+        else:
+            comparison.error = str(error)
+            comparison.advice = []
 
     async def _prepare_restore(self, writer: KeyWriter, comparison: BucketComparison) -> None:
         """Mark the keys to restore, remove the orphaned chunks of unfinished restores, and check that the keys fit.
@@ -272,9 +288,7 @@ class KeyCommand(Struct, frozen=True):
             key.is_wanted = not self.only_missing or key.state in MISSING
         if comparison.bucket.has_objects and not session.options.dry_run:
             async with session.locks.held():
-                last_entries = last_entry_by_step(session.journal.entries()).values()
-                restores = [entry for entry in last_entries if entry.action == ACTION]
-                unfinished_steps = [entry.step for entry in restores if entry.phase in {BEGAN, FAILED}]
+                unfinished_steps = _unfinished_restore_steps(session.journal.entries())
                 await writer.remove_orphaned_chunks(unfinished_steps)
         if comparison.pending:
             await writer.check(comparison, comparison.pending)
@@ -290,17 +304,39 @@ class KeyCommand(Struct, frozen=True):
         plan_id = token_hex(3)
         to_restore = [bucket for bucket in buckets if bucket.pending]
         for number, bucket in enumerate(to_restore, start=1):
-            account, stream = bucket.saved.key
-            title = f"Restore keys of {bucket.label} from {self.backup.folder.name}"
-            record = self.session.journal.step(f"{plan_id}-{number}", ACTION, title, account=account, stream=stream)
-            try:
-                async with self._writer(clients, bucket) as writer:
-                    await writer.restore(bucket, record)
-            except (*FAILURES, OSError) as error:
-                bucket.error = f"{error}. To continue, run the same command again"
-            restored_count = sum(1 for key in bucket.keys if key.is_restored)
-            record.write(FAILED if bucket.error else DONE, f"wrote {restored_count}")
+            await self._restore_bucket(clients, bucket, f"{plan_id}-{number}")
         return plan_id
+
+    async def _restore_bucket(self, clients: AccountClients, bucket: BucketComparison, step_id: str) -> None:
+        """Write the pending keys of one bucket, as the journal step ``step_id``.
+
+        A failure becomes the bucket's ``error`` and is not raised, so that the other buckets are still restored.
+        """
+        account, stream = bucket.saved.key
+        title = f"Restore keys of {bucket.label} from {self.backup.folder.name}"
+        record = self.session.journal.step(step_id, ACTION, title, account=account, stream=stream)
+        try:
+            async with self._writer(clients, bucket) as writer:
+                await writer.restore(bucket, record)
+        except (*FAILURES, OSError) as error:
+            bucket.error = f"{error}. To continue, run the same command again"
+        restored_count = sum(1 for key in bucket.keys if key.is_restored)
+        record.write(FAILED if bucket.error else DONE, f"wrote {restored_count}")
+
+
+def _saved_files(buckets: list[BucketComparison]) -> list[SavedFile]:
+    """Return the files that the backup has for these buckets."""
+    files: list[SavedFile] = []
+    for bucket in buckets:
+        files += bucket.saved.files
+    return files
+
+
+def _unfinished_restore_steps(entries: tuple[JournalEntry, ...]) -> list[str]:
+    """Return the journal steps that began to restore keys, and then failed or were interrupted."""
+    last_entries = last_entry_by_step(entries).values()
+    restores = [entry for entry in last_entries if entry.action == ACTION]
+    return [entry.step for entry in restores if entry.phase in {BEGAN, FAILED}]
 
 
 def _matches_nothing(buckets: list[BucketComparison]) -> bool:

@@ -113,20 +113,35 @@ def restarts_of(steps: Iterable[AnyStep]) -> dict[str, Operation]:
     operations: dict[str, Operation] = {}
     inspected: set[str | None] = set()
     for step in steps:
-        # an inspection without a node concerns all nodes
-        follows_inspection = step.node in inspected or None in inspected
-        if step.operation is Operation.RESTART and follows_inspection:
-            # a person must act on the inspection first, for example by installing a certificate
+        if _is_restart_after_inspection(step, inspected):
             break
-        if step.operation in {Operation.START, Operation.RESTART} and step.node is not None:
-            operations[step.node] = step.operation
-        elif isinstance(step, Resume) and step.node is not None:
-            operations[step.node] = Operation.RESTART  # which begins with the attempt to resume
+        operation = _start_or_restart_of(step)
+        if operation is not None and step.node is not None:
+            operations[step.node] = operation
         elif step.only_reads:
             inspected.add(step.node)
         elif not isinstance(step, Wait | OkToStop):
             break
     return operations
+
+
+def _is_restart_after_inspection(step: AnyStep, inspected: set[str | None]) -> bool:
+    """Tell whether a step restarts a node that an earlier step has inspected. ``None`` stands for all nodes.
+
+    A person must act on the inspection before such a restart, for example by installing a certificate.
+    """
+    follows_inspection = step.node in inspected or None in inspected
+    return step.operation is Operation.RESTART and follows_inspection
+
+
+def _start_or_restart_of(step: AnyStep) -> Operation | None:
+    """Return whether a step starts or restarts its node; ``None`` if it does neither.
+
+    Resuming a node counts as a restart, because a restart begins with the attempt to resume.
+    """
+    if step.operation in {Operation.START, Operation.RESTART}:
+        return step.operation
+    return Operation.RESTART if isinstance(step, Resume) else None
 
 
 def nodes_without_data(cluster: Cluster) -> set[str]:

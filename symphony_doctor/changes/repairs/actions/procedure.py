@@ -403,23 +403,38 @@ def _changes_part_of_store(step: ExecutableStep) -> bool:
     return any(_IN_STORE.search(path) for path in paths)
 
 
-def _describe_step(step: ExecutableStep) -> Iterator[str]:  # noqa: C901 - one case for each type
+def _describe_step(step: ExecutableStep) -> Iterator[str]:
     """Yield the lines that describe a step in the plan."""
     if isinstance(step, Stop | Start | Restart):
         verb = "start" if isinstance(step, Start) else step.operation
         yield f"{verb} Symphony"
-    elif isinstance(step, Move):
+    elif isinstance(step, Move | MoveTorn | ChangeOwner | CopyFiles):
+        yield _describe_file_step(step)
+    elif isinstance(step, CopyConfiguration | DeriveConfiguration | Edit):
+        yield from _describe_configuration_step(step)
+    elif isinstance(step, Wait):
+        yield f"wait up to {plural(step.minutes, 'minute')} until {_GOALS.get(step.codes, 'the problem is gone')}"
+    elif isinstance(step, Pause):
+        yield f"wait {step.seconds} s"
+
+
+def _describe_file_step(step: Move | MoveTorn | ChangeOwner | CopyFiles) -> str:
+    """Return the line of the plan for a step that moves or copies files, or changes their owner."""
+    if isinstance(step, Move):
         destination = "aside" if isinstance(step.target, BackupLocation) else f"to {step.target}"
-        yield f"move {step.path} {destination}"
-    elif isinstance(step, MoveTorn):
+        return f"move {step.path} {destination}"
+    if isinstance(step, MoveTorn):
         parts = plural(len(step.parts), "torn part")
-        yield f"move what is left of {parts} of {step.store} aside"
-    elif isinstance(step, ChangeOwner):
+        return f"move what is left of {parts} of {step.store} aside"
+    if isinstance(step, ChangeOwner):
         content = " and its content" if step.is_tree else ""
-        yield f"give {step.path}{content} to user {step.user}"
-    elif isinstance(step, CopyFiles):
-        yield _describe_copy(step)
-    elif isinstance(step, CopyConfiguration):
+        return f"give {step.path}{content} to user {step.user}"
+    return _describe_copy(step)
+
+
+def _describe_configuration_step(step: CopyConfiguration | DeriveConfiguration | Edit) -> Iterator[str]:
+    """Yield the lines of the plan for a step that writes a node's configuration files."""
+    if isinstance(step, CopyConfiguration):
         yield f"copy symphony.config and nats.config from {step.source}, but keep its own name and addresses"
         yield "if nats.config names shared TLS files that are missing, copy these too"
     elif isinstance(step, DeriveConfiguration):
@@ -427,12 +442,8 @@ def _describe_step(step: ExecutableStep) -> Iterator[str]:  # noqa: C901 - one c
             yield "repair the TLS files, and keep the old ones beside them"
         for damaged in step.files:
             yield f"derive {damaged.file} from {join_names(damaged.sources)}"
-    elif isinstance(step, Edit) and step.change:
+    elif step.change:
         yield f"{step.files[0]}: {step.change.operation} {step.change.key} {step.change.value}"
-    elif isinstance(step, Wait):
-        yield f"wait up to {plural(step.minutes, 'minute')} until {_GOALS.get(step.codes, 'the problem is gone')}"
-    elif isinstance(step, Pause):
-        yield f"wait {step.seconds} s"
 
 
 def _describe_copy(step: CopyFiles) -> str:
@@ -454,10 +465,7 @@ async def _apply(procedure_step: ActionStep, action_io: ActionIO) -> str:
     """
     steps = _decode_steps(procedure_step["steps"])
     if all(isinstance(step, Wait) for step in steps):
-        # nothing changes, so the journal needs no state for an undo
-        for step in steps:
-            await execute_step(step, {}, action_io)
-        return "the servers repaired it by themselves"
+        return await _wait_for_self_repair(steps, action_io)
 
     # compose all files first, so that an error comes before any change
     files_of_steps = await compose_contents(steps, action_io)
@@ -485,15 +493,36 @@ async def _apply(procedure_step: ActionStep, action_io: ActionIO) -> str:
             await remove_markers(markers_to_remove.get(index, ()), action_io)
             turn.end(step)
     except DoctorError as error:
-        must_keep_new_files = turn.has_started and not _can_go_back(turn, error, procedure_step, step_io, cluster)
-        if must_keep_new_files:
+        if _must_keep_new_files(turn, error, procedure_step, step_io, cluster):
             message = f"{error}. {doctor_command('fix undo', action_io.mark)} restores all files"
-        elif turn.stopped and _moves_torn_parts(steps):
+        elif _must_stay_stopped(turn, steps):
             message = f"{error}. {_explain_stopped(turn.stopped)}"
         else:
             message = await _roll_back(error, procedure_step, replaced, action_io, turn=turn, markers=markers)
         raise RepairFailed(message) from None
     return _describe_result(steps, replaced)
+
+
+async def _wait_for_self_repair(waits: Iterable[ExecutableStep], action_io: ActionIO) -> str:
+    """Execute a procedure that only waits, and return its result. It changes nothing, so it needs no undo record."""
+    for step in waits:
+        await execute_step(step, {}, action_io)
+    return "the servers repaired it by themselves"
+
+
+def _must_keep_new_files(
+    turn: ProcedureTurn, error: DoctorError, step: ActionStep, step_io: StepIO, before: Cluster
+) -> bool:
+    """Tell whether a failed procedure must leave its new files in place, instead of restoring the former ones.
+
+    Before any start, the former files can be restored. After a start, a node may have run with its new files.
+    """
+    return turn.has_started and not _can_go_back(turn, error, step, step_io, before)
+
+
+def _must_stay_stopped(turn: ProcedureTurn, steps: Iterable[ExecutableStep]) -> bool:
+    """Tell whether a failed procedure must leave nodes stopped, because their stores may still have damaged parts."""
+    return bool(turn.stopped) and _moves_torn_parts(steps)
 
 
 async def _write_undo_record(
@@ -657,7 +686,10 @@ def _describe_result(steps: Sequence[ExecutableStep], replaced: Sequence[Replace
 
 
 def _effect_of(step: ExecutableStep) -> str:  # noqa: C901 - one case for each type
-    """Return the text for an executed step that precedes its node's name in the result; empty for a minor step."""
+    """Return what an executed step has done, as the words before its node's name: "stopped" for "stopped node2".
+
+    Return an empty text for a step that the result does not mention, such as a wait.
+    """
     match step:
         case Stop():
             return "stopped"
@@ -674,8 +706,7 @@ def _effect_of(step: ExecutableStep) -> str:  # noqa: C901 - one case for each t
         case ChangeOwner():
             return f"set the owner of {_short_name_of(step.path)} on"
         case CopyFiles():
-            content = _short_name_of(path_as_text(step.path)) if step.members in {(), (".",)} else "directories"
-            return f"copied {content} on" if step.node == step.to else f"copied {content} from {step.node} to"
+            return _effect_of_copy(step)
         case CopyConfiguration():
             return f"copied the configuration from {step.source} to"
         case DeriveConfiguration():
@@ -684,6 +715,13 @@ def _effect_of(step: ExecutableStep) -> str:  # noqa: C901 - one case for each t
             return f"changed {step.change.key} in {step.files[0]} on"
         case _:
             return ""
+
+
+def _effect_of_copy(step: CopyFiles) -> str:
+    """Return what a copy has done, as the words before the name of the node that received it."""
+    copies_everything = step.members in {(), (".",)}
+    content = _short_name_of(path_as_text(step.path)) if copies_everything else "directories"
+    return f"copied {content} on" if step.node == step.to else f"copied {content} from {step.node} to"
 
 
 def _short_name_of(path: str) -> str:
