@@ -141,30 +141,23 @@ def _timeout_finding(
     *,
     is_certain: bool,
 ) -> Finding:
-    """Return the finding for a timeout that is too short. Unless it surely closes connections, it is information.
+    """Return the finding for a load balancer's timeout that is too short.
 
     ``placed`` is the pool of servers in the load balancer's file, and ``forwarding`` the rule that leads to it.
-    ``ping_intervals`` are by node; the longest decides. A lifetime ends a connection even with traffic, so pings do not
-    help against it.
+    ``ping_intervals`` are by node. The longest one decides, because that node leaves its connections idle for longest.
+    The finding is a warning if the timeout ``is_certain`` to close connections, and otherwise only information.
     """
     interval = max((seen.value for seen in ping_intervals.values()), default=0.0)
-    by_default = " by default" if timeout.is_default else ""
-    actual = f"{timeout.setting} is {timeout.seconds:g} s{by_default}"
     if _is_lifetime(timeout):
+        # a limit on the lifetime also closes a busy connection, so pings do not help against it
         affected = "all"
         cause = "The timeout also applies to connections with traffic."
-        # an entry has the source, the place, the expected value and the actual one
-        evidence = [EvidenceEntry(SOURCE, timeout.where, "hours", actual)]
+        evidence = [_timeout_evidence(timeout, expected="hours")]
     else:
         affected = "idle"
         cause = f"The nodes send a ping every {interval:g} s"
         cause += "." if timeout.seconds <= interval else ", and skip one after traffic."
-        evidence = [EvidenceEntry(SOURCE, timeout.where, f"more than {2 * interval:g} s", actual)]
-        evidence += (
-            EvidenceEntry(node, seen.where, f"less than {timeout.seconds / 2:g} s", f"a ping every {interval:g} s")
-            for node, seen in ping_intervals.items()
-            if seen.value == interval
-        )
+        evidence = _idle_timeout_evidence(timeout, ping_intervals, interval)
     protocol = "WebSocket" if service is Service.WEBSOCKET else "NATS"
     closes = "closes" if is_certain else "can close"
     where, instruction = _correction(placed, timeout, interval)
@@ -176,6 +169,28 @@ def _timeout_finding(
         remedies=change(placed, where, instruction),
         severity=Severity.WARNING if is_certain else Severity.INFO,
     )
+
+
+def _timeout_evidence(timeout: ProxyTimeout, expected: str) -> EvidenceEntry:
+    """Return the evidence that compares a load balancer's timeout with the ``expected`` duration."""
+    by_default = " by default" if timeout.is_default else ""
+    return EvidenceEntry(SOURCE, timeout.where, expected, f"{timeout.setting} is {timeout.seconds:g} s{by_default}")
+
+
+def _idle_timeout_evidence(
+    timeout: ProxyTimeout, ping_intervals: dict[str, Seen[float]], longest: float
+) -> list[EvidenceEntry]:
+    """Return the evidence for an idle timeout: the timeout itself, and each node with the ``longest`` ping interval.
+
+    A server skips one ping after traffic, so the timeout must be longer than two intervals.
+    """
+    evidence = [_timeout_evidence(timeout, expected=f"more than {2 * longest:g} s")]
+    evidence += (
+        EvidenceEntry(node, seen.where, f"less than {timeout.seconds / 2:g} s", f"a ping every {longest:g} s")
+        for node, seen in ping_intervals.items()
+        if seen.value == longest
+    )
+    return evidence
 
 
 def _correction(placed: PoolInFile, timeout: ProxyTimeout, interval: float) -> tuple[str, str]:

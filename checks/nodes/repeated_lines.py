@@ -282,23 +282,21 @@ def _streams_named_in(cluster: Cluster, complaints: list[_Complaint]) -> dict[st
 
 
 def _finding(cluster: Cluster, subject: Subject, complaints: list[_Complaint]) -> Finding:
-    """Return the finding for the repeated lines about one subject. Its title quotes the worst of them.
+    """Return the finding for the log lines that servers repeat about one subject. Its title quotes the worst line.
 
-    That is the most frequent line that still continues. The finding is only information if no line continues, or if the
-    line is about an unknown field of a request, which the servers ignore.
+    If that line is about a client's invalid request, the remedy is to update the client. For any other line, the
+    remedies show the logs, and the table of known errors may add a cause.
     """
-    complaints = sorted(
-        complaints, key=lambda complaint: (not complaint.is_ongoing, -complaint.line.count, complaint.node)
-    )
+    complaints = sorted(complaints, key=_worst_first)
     worst = complaints[0]
-    nodes = tuple(sorted({complaint.node for complaint in complaints if complaint.is_ongoing is worst.is_ongoing}))
-    # set only for a line about an invalid request of a client; "field" means that it has an unknown field
-    request_flaw = worst.line.request_flaw
-    is_field_ignored = request_flaw == "field" and _all_ignore_unknown_fields(cluster, nodes)
-    if request_flaw:
+    nodes = _nodes_to_name(complaints, is_ongoing=worst.is_ongoing)
+    is_invalid_request = bool(worst.line.request_flaw)
+    has_unknown_field = worst.line.request_flaw == "field"
+    is_field_ignored = has_unknown_field and _all_ignore_unknown_fields(cluster, nodes)
+    if is_invalid_request:
         effect = "The field is ignored" if is_field_ignored else "The requests fail"
         remedies = [Remedy("Update the client that sends this request, or its NATS library", ())]
-        if request_flaw == "field" and not is_field_ignored:
+        if has_unknown_field and not is_field_ignored:
             remedies.append(_ignore_unknown_fields(cluster))
     else:
         effect = "No other finding explains it"
@@ -308,18 +306,31 @@ def _finding(cluster: Cluster, subject: Subject, complaints: list[_Complaint]) -
         detail=f"The log of {worst.node} contains this line {_frequency(worst)}. {effect}.",
         subject=subject,
         nodes=nodes,
-        evidence=(
-            EvidenceEntry(
-                complaint.node, complaint.line.where, "no such lines", f"{_frequency(complaint)}: {complaint.line.text}"
-            )
-            for complaint in complaints[:_MAX_EVIDENCE]
-        ),
+        evidence=map(_evidence_of, complaints[:_MAX_EVIDENCE]),
         remedies=remedies,
-        # None keeps the severity of the check
-        severity=None if worst.is_ongoing and not is_field_ignored else Severity.INFO,
+        severity=_lowered_severity(worst, is_field_ignored=is_field_ignored),
     )
-    # any other line may be in the table of known errors, which adds a cause and a remedy
-    return finding if request_flaw else _with_cause(finding, worst)
+    return finding if is_invalid_request else _with_cause(finding, worst)
+
+
+def _worst_first(complaint: _Complaint) -> tuple[bool, int, str]:
+    """Return a sort key that puts the lines that still continue first, and among them the most frequent."""
+    return not complaint.is_ongoing, -complaint.line.count, complaint.node
+
+
+def _nodes_to_name(complaints: list[_Complaint], *, is_ongoing: bool) -> tuple[str, ...]:
+    """Return the sorted nodes whose lines continue, or without ``is_ongoing`` those whose lines have stopped."""
+    return tuple(sorted({complaint.node for complaint in complaints if complaint.is_ongoing is is_ongoing}))
+
+
+def _evidence_of(complaint: _Complaint) -> EvidenceEntry:
+    line = complaint.line
+    return EvidenceEntry(complaint.node, line.where, "no such lines", f"{_frequency(complaint)}: {line.text}")
+
+
+def _lowered_severity(worst: _Complaint, *, is_field_ignored: bool) -> Severity | None:
+    """Return ``INFO`` if a line has stopped or is about an ignored field; ``None`` keeps the check's severity."""
+    return None if worst.is_ongoing and not is_field_ignored else Severity.INFO
 
 
 def _all_ignore_unknown_fields(cluster: Cluster, names: tuple[str, ...]) -> bool:

@@ -31,12 +31,13 @@ from symphony_doctor.cli.inventory import (
     print_notices,
     read_targets,
 )
-from symphony_doctor.cli.login import LoginOptions, resolve_login
+from symphony_doctor.cli.login import LoginOptions, ResolvedLogin, resolve_login
 from symphony_doctor.cli.paths import balancer_file, log_file, node_directories, with_absolute_path
 from symphony_doctor.cli.privileges import ask_for_remote_sudo, command_with, command_with_sudo, has_node_here
 from symphony_doctor.cli.user_path import expand_home
 from symphony_doctor.common.errors import NoClusterError, UsageError
 from symphony_doctor.formats.printable import printable
+from symphony_doctor.model.client_path import ClientEndpoint
 from symphony_doctor.model.judging import DEFAULT_JUDGING
 from symphony_doctor.output.terminal.invocation import carry
 from symphony_doctor.sources.collect import public_address
@@ -85,11 +86,21 @@ class _NamedCluster(NamedTuple):
     from_inventory: InventoryTargets
 
 
-def request_of(target: ClusterOptions, *, is_for_change: bool = False, tries_ssh: bool = False) -> Request:
-    """Build the request for evidence from the options, the inventory and the nodes that are discovered.
+class _FoundNodes(NamedTuple):
+    """The nodes that a command names, searches for or discovers, before ``--ssh`` adds their peers."""
 
-    With ``tries_ssh``, nodes that were found on this machine bring the peers that SSH can read without a question.
-    With ``is_for_change``, a place that times out can get more time. Raises ``UsageError`` or ``InputError``.
+    target: ClusterOptions
+    """the command's options, which gain ``--ssh`` if the discovery has read peers"""
+    directories: tuple[NodeDirectory, ...]
+    unread_hosts: tuple[str, ...]
+    """the hosts of peers on which SSH has failed during the discovery"""
+
+
+def request_of(target: ClusterOptions, *, is_for_change: bool = False, tries_ssh: bool = False) -> Request:
+    """Build the request for evidence from the command's options, the inventory and the nodes that are discovered.
+
+    With ``tries_ssh``, a command that finds its nodes on this machine also reads their peers, if SSH needs no prompt.
+    With ``is_for_change``, a read that times out can get more time. Raises ``UsageError`` or ``InputError``.
     """
     slow_reads = SlowReads(lambda line: print_notices([printable(line)])) if is_for_change else None
     _check_offline(target)
@@ -97,53 +108,50 @@ def request_of(target: ClusterOptions, *, is_for_change: bool = False, tries_ssh
     offline = _stays_offline(target)
     inventory = load_inventory(target.inventory, target.profile, none=target.no_inventory)
 
-    # find the nodes: those that are named, those that the options search for, or else those on this machine
-    directories, login_options, from_inventory = _named_cluster(target, inventory, offline=offline)
-    ssh_user = _ssh_user(target, directories)
-    directories = _with_searched_nodes(target, directories, offline=offline)
-    unread_hosts: tuple[str, ...] = ()
-    if not (_selects_cluster(target) or directories or from_inventory.servers):
-        target, directories, unread_hosts = _discover_cluster(target, login_options, tries_ssh=tries_ssh)
-
-    # find the servers and the credentials
-    has_nodes = bool(directories or target.bundles or from_inventory.servers)
-    login = resolve_login(login_options, {} if offline else os.environ, named=has_nodes)
-    servers = () if offline else (*from_inventory.servers, *login.servers)
-    if not (directories or servers or target.bundles or public_urls or from_inventory.urls):
+    # find the nodes, the credentials and the addresses to connect to
+    named = _named_cluster(target, inventory, offline=offline)
+    from_inventory = named.from_inventory
+    ssh_user = _ssh_user(target, named.directories)
+    target, directories, unread_hosts = _find_nodes(target, named, offline=offline, tries_ssh=tries_ssh)
+    login = _login_for(target, named, directories, offline=offline)
+    addresses = _addresses_to_contact(from_inventory, login, public_urls, offline=offline)
+    has_cluster = any((directories, addresses.servers, target.bundles, public_urls, from_inventory.urls))
+    if not has_cluster:
         raise NoClusterError(_no_cluster_message(inventory))
 
     # with --ssh, add the nodes on the hosts of the routes
     ask_for_remote_sudo(directories, target.seconds)
     if ssh_user is not None:
         directories = with_peers(
-            directories, servers, ssh_user, sudo=target.sudo, seconds=target.seconds, slow_reads=slow_reads
+            directories, addresses.servers, ssh_user, sudo=target.sudo, seconds=target.seconds, slow_reads=slow_reads
         )
     _check_debug_pods(target, directories)
 
+    # tell the user which inventory and which login are used; ``judging`` has the thresholds and the mutes
     judging = inventory.judging if inventory is not None else DEFAULT_JUDGING
+    origins = named.login_options.origins
     is_selected = _selects_cluster(target)
-    notices = inventory_lines(inventory, judging, directories, servers, login_options.origins, is_named=is_selected)
+    notices = inventory_lines(inventory, judging, directories, addresses.servers, origins, is_named=is_selected)
     print_notices((*notices, *login.notices))
+
     options = _effective_options(target, ssh_user, offline=offline)
-    # only existence is checked here; the report names files that cannot be read or parsed
-    load_balancers = tuple(dict.fromkeys(map(balancer_file, target.load_balancers)))
     return Request(
         directories=directories,
-        servers=servers,
+        servers=addresses.servers,
         credentials=login.credentials[0] if login.credentials else None,
         further_credentials=login.credentials[1:],
         network=not offline,
         seconds=target.seconds,
         extends_timeout=target.timeout is None,
         environment=dict(os.environ),
-        load_balancers=load_balancers or from_inventory.load_balancers or traefik_label_files(directories),
+        load_balancers=_load_balancer_files(target, from_inventory, directories),
         logs=tuple(map(log_file, target.logs)) or from_inventory.logs,
         tls=login.tls,
         bundles=tuple(dict.fromkeys(target.bundles)),
         samples=target.samples,
         interval=target.interval,
-        uis=() if offline else from_inventory.uis,
-        urls=() if offline else public_urls or from_inventory.urls,
+        uis=addresses.uis,
+        urls=addresses.urls,
         backups=from_inventory.backups,
         judging=judging,
         debug_image=target.debug_pods,
@@ -154,9 +162,62 @@ def request_of(target: ClusterOptions, *, is_for_change: bool = False, tries_ssh
         options=_as_arguments(options | {"load-balancer": target.load_balancers}),
         repeated=_follow_up_arguments(target, options),
         unread_hosts=unread_hosts,
-        # whether the user chose the cluster, so that it was not merely discovered
-        is_named=is_selected or target.inventory is not None or target.profile is not None,
+        is_named=is_selected or _selects_inventory(target),
     )
+
+
+def _find_nodes(target: ClusterOptions, named: _NamedCluster, *, offline: bool, tries_ssh: bool) -> _FoundNodes:
+    """Return the ``named`` nodes, and those that the options search for.
+
+    If neither the command line nor the inventory leads to a cluster, discover the nodes on this machine instead.
+    """
+    directories = _with_searched_nodes(target, named.directories, offline=offline)
+    if _selects_cluster(target) or directories or named.from_inventory.servers:
+        return _FoundNodes(target, directories, unread_hosts=())
+    return _FoundNodes(*_discover_cluster(target, named.login_options, tries_ssh=tries_ssh))
+
+
+def _login_for(
+    target: ClusterOptions, named: _NamedCluster, directories: tuple[NodeDirectory, ...], *, offline: bool
+) -> ResolvedLogin:
+    """Return the servers and credentials of the login options, completed from the environment unless ``offline``.
+
+    If nodes are known already, the environment supplies no servers, because it may describe another cluster.
+    """
+    has_nodes = bool(directories or target.bundles or named.from_inventory.servers)
+    return resolve_login(named.login_options, {} if offline else os.environ, named=has_nodes)
+
+
+def _addresses_to_contact(
+    from_inventory: InventoryTargets, login: ResolvedLogin, public_urls: tuple[ClientEndpoint, ...], *, offline: bool
+) -> InventoryTargets:
+    """Return the servers, the UIs and the public addresses to connect to; none if the command stays ``offline``.
+
+    The login's servers are added to those of the inventory. The command's ``public_urls`` replace the inventory's.
+    """
+    if offline:
+        return InventoryTargets()
+    return InventoryTargets(
+        servers=(*from_inventory.servers, *login.servers),
+        uis=from_inventory.uis,
+        urls=public_urls or from_inventory.urls,
+    )
+
+
+def _load_balancer_files(
+    target: ClusterOptions, from_inventory: InventoryTargets, directories: tuple[NodeDirectory, ...]
+) -> tuple[Path, ...]:
+    """Return the load balancers' files: from the command line, else the inventory, else the nodes' Traefik labels.
+
+    Raises ``UsageError`` if a file of the command line does not exist. The report names files that cannot be parsed.
+    """
+    from_options = tuple(dict.fromkeys(map(balancer_file, target.load_balancers)))
+    return from_options or from_inventory.load_balancers or traefik_label_files(directories)
+
+
+def _selects_inventory(target: ClusterOptions) -> bool:
+    """Tell whether the user has chosen the cluster by naming an inventory or one of its profiles."""
+    return target.inventory is not None or target.profile is not None
 
 
 def _stays_offline(target: ClusterOptions) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Final
 
 from symphony_doctor.model.cluster import Cluster, Node
@@ -37,48 +38,69 @@ def rebuild(cluster: Cluster, node: Node) -> Remedy | None:
         return None
     files = file_repair(cluster, node)
     data = data_repair(cluster, node)
-    is_refused = files.refusal or data.refusal
-    has_work = files.steps or data.steps or data.needs_start
-    if is_refused or not has_work:
+    if not _has_feasible_work(files, data):
         return None
     if needs_replacement(cluster, node) or _start_loses_data(cluster, node, files, data):
         return None
 
-    changes_store_or_process = data.steps or data.needs_start or files.loss
-    # Repair only the files, without a stop, if the node must stay up until a lost machine is replaced, or if its server
-    # has never loaded the faulty TLS files.
-    if _keeps_running(cluster, node) and not changes_store_or_process:
+    # A node keeps running if it must stay up until a lost machine is replaced, or if its server has never loaded the
+    # faulty TLS files. Then its files are repaired without a stop, provided that the repair itself needs none.
+    if _keeps_running(cluster, node) and not _needs_stop(files, data):
         return Remedy(_title(node, files, data), (*data.owners, *files.steps), Risk.DISRUPTIVE, rebuilds=node.name)
     return _rebuild_with_stop(cluster, node, files, data)
+
+
+def _has_feasible_work(files: RebuildPart, data: RebuildPart) -> bool:
+    """Tell whether a node's configuration ``files`` or its ``data`` need a repair, and neither repair is refused."""
+    is_refused = files.refusal or data.refusal
+    has_work = files.steps or data.steps or data.needs_start
+    return bool(has_work) and not is_refused
+
+
+def _needs_stop(files: RebuildPart, data: RebuildPart) -> bool:
+    """Tell whether a repair changes a node's store, needs a start of its server, or loses something."""
+    return bool(data.steps or data.needs_start or files.loss)
 
 
 def _rebuild_with_stop(cluster: Cluster, node: Node, files: RebuildPart, data: RebuildPart) -> Remedy:
     """Return the remedy that stops a node, repairs its ``data`` and its configuration ``files``, and starts it.
 
-    If other nodes must rejoin before this one, the start is left to the operator, with a note that names them.
+    The configuration files are repaired last. If the rebuild is interrupted, they are still damaged, so the next
+    diagnosis offers the rebuild again, and not a plain start. If other nodes must rejoin before this one, the start is
+    left to the operator, with a note that names them.
     """
-    start = unit_start(node)
-    # If the server runs as another user than the unit names, it creates files with the wrong owner until it stops. So
-    # the owners are corrected again after the stop.
-    late_owner_changes = owners_after_stop(node) if start is not None and start.changes_user else ()
-    # The configuration files are repaired last. If the rebuild is interrupted, they are still damaged, so the next
-    # diagnosis offers the rebuild again, and not a plain start.
+    late_owner_changes = _late_owner_changes(node)
     steps: list[AnyStep] = [*data.owners, Stop(node=node.name), *late_owner_changes, *data.steps, *files.steps]
 
     follow_ups: tuple[str, ...] = ()
     if earlier_peers := peers_to_start_first(cluster, node):
         follow_ups = (f"Start it only after {join_names(earlier_peers)}",)
     else:
-        steps.append(Start(node=node.name, is_prepared=True))
-        # the wait would never end while another node stays down
-        is_other_node_down = any(other.is_down for other in cluster.nodes if other is not node)
-        if not is_other_node_down:
-            steps.append(Wait(heading=f"Wait until {node.name} is healthy"))
+        steps += _start_steps(cluster, node)
 
     title = _title(node, files, data)
     risk = Risk.DESTRUCTIVE if files.loss else Risk.DISRUPTIVE
     costs = tuple(cost for cost in (files.loss, _lost_with_disk(cluster, node)) if cost)
     return Remedy(title, tuple(steps), risk, rebuilds=node.name, follow_ups=follow_ups, costs=costs)
+
+
+def _late_owner_changes(node: Node) -> Iterable[AnyStep]:
+    """Return the steps that correct the owners of a node's files again after its stop.
+
+    They are needed only if the server runs as another user than its unit names, because it then creates files with the
+    wrong owner until it stops.
+    """
+    start = unit_start(node)
+    return owners_after_stop(node) if start is not None and start.changes_user else ()
+
+
+def _start_steps(cluster: Cluster, node: Node) -> list[AnyStep]:
+    """Return the start of a rebuilt node and a wait for its health. The wait would never end with another node down."""
+    steps: list[AnyStep] = [Start(node=node.name, is_prepared=True)]
+    is_other_node_down = any(other.is_down for other in cluster.nodes if other is not node)
+    if not is_other_node_down:
+        steps.append(Wait(heading=f"Wait until {node.name} is healthy"))
+    return steps
 
 
 def _keeps_running(cluster: Cluster, node: Node) -> bool:
@@ -114,24 +136,36 @@ def _title(node: Node, files: RebuildPart, data: RebuildPart) -> str:
 def _start_loses_data(cluster: Cluster, node: Node, files: RebuildPart, data: RebuildPart) -> bool:
     """Tell whether the start of a node could destroy data, even after the repair of its ``files`` and its ``data``.
 
-    The prediction is for the node as it is now, so the dangers that the repair removes are ignored.
+    The prediction is for the node as it is now, so the dangers that the repair removes are ignored. The repair can also
+    add a danger: a new server name endangers the unreplicated streams that the node has under another node's name.
     """
     prediction = Prediction(cluster)
-    new_names = {step.server_name for step in files.steps if isinstance(step, DeriveConfiguration)}
-    is_renamed = bool(new_names - {node.peer_name})
-    if is_renamed:
-        # a new server name endangers the unreplicated streams that the node has under another node's name
+    if _changes_server_name(node, files):
         copies = second_copies(cluster, node, prediction.assignments)
         if isinstance(copies, Missing) or copies:
             return True
 
-    removed_dangers: set[Danger] = set()
-    # the repair of the files restores the node's store directory, server name and identity
-    if files.steps and damage_of(cluster, node):
-        removed_dangers |= _FROM_FILES
-    # `refills`: the repair keeps the node from leading a stream whose files it has lost
-    if data.refills:
-        removed_dangers |= {Danger.FILES_GONE, Danger.STORE_CHANGE, Danger.STORE_GONE}
+    removed_dangers = _dangers_removed_by_repair(cluster, node, files, data)
     risks = prediction.forecast(Operation.START, (node.name,)).risks
     are_all_removed = all(isinstance(risk, PredictedLoss) and risk.danger in removed_dangers for risk in risks)
     return not are_all_removed
+
+
+def _changes_server_name(node: Node, files: RebuildPart) -> bool:
+    """Tell whether the repair of a node's configuration ``files`` gives its server another name."""
+    new_names = {step.server_name for step in files.steps if isinstance(step, DeriveConfiguration)}
+    return bool(new_names - {node.peer_name})
+
+
+def _dangers_removed_by_repair(cluster: Cluster, node: Node, files: RebuildPart, data: RebuildPart) -> set[Danger]:
+    """Return the dangers of a node's start that no longer apply once its ``files`` and its ``data`` are repaired.
+
+    The repair of damaged files restores the node's store directory, server name and identity. A repair that refills
+    the node from its peers keeps it from leading a stream whose files it has lost.
+    """
+    dangers: set[Danger] = set()
+    if files.steps and damage_of(cluster, node):
+        dangers |= _FROM_FILES
+    if data.refills:
+        dangers |= {Danger.FILES_GONE, Danger.STORE_CHANGE, Danger.STORE_GONE}
+    return dangers

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Set as AbstractSet
 from enum import StrEnum
 from typing import Final
 
@@ -210,24 +211,25 @@ def plan_removal(
 
     ``name`` is a node name, a server name or a peer id. ``has_access`` returns whether the streams of an account can be
     changed. ``addresses`` are route addresses that an earlier call has found for the node.
+
+    The plan says what happens to each stream, which data is lost, and which of the remaining nodes must drop a route.
     """
     departure = _find_departure(cluster, name, addresses)
     if refusal := _refusal_of_departure(cluster, name, departure):
         return refusal
 
-    node = departure.node
     remaining = departure.remaining_nodes
-    # without a directory, node.name may be just a route address, so it is not used
-    node_name = node.name if node is not None and node.directory else ""
+    node_name = _name_if_read(departure.node)
     lost, doubts = _losses_of_departure(cluster, departure, node_name)
-    planner = _StreamPlanner(cluster, node, departure.servers, remaining, has_access, is_peer=departure.is_peer)
+    planner = _StreamPlanner(
+        cluster, departure.node, departure.servers, remaining, has_access, is_peer=departure.is_peer
+    )
     stream_plans = planner.plan(lost)
     if isinstance(stream_plans, Refusal):
         return stream_plans
 
     all_addresses = _addresses_of_departure(departure, name).union(addresses)
-    # these servers run with a route to the node, and need a restart to drop it
-    still_routing = [other for other in remaining if all_addresses.intersection(_running_routes(other))]
+    to_restart = _nodes_running_with_route(remaining, all_addresses)
     return RemovalPlan(
         node=node_name or name,
         server=departure.server_name,
@@ -238,13 +240,27 @@ def plan_removal(
         addresses=tuple(sorted(all_addresses)),
         streams=stream_plans,
         routes=tuple(_routes_to(all_addresses, remaining)),
-        unread=tuple(other.name for other in still_routing if not isinstance(other.nats_config, Seen)),
-        restarts=tuple(other.name for other in still_routing),
+        unread=_names_with_unread_config(to_restart),
+        restarts=tuple(other.name for other in to_restart),
         lost=lost,
         doubts=doubts,
         peers=tuple(departure.peers.items()),
         further_servers=tuple(pod.server for pod in departure.further_pods),
     )
+
+
+def _name_if_read(node: Node | None) -> str:
+    """Return a node's name if its directory is known, and otherwise "", because the name may be a route address."""
+    return node.name if node is not None and node.directory else ""
+
+
+def _nodes_running_with_route(nodes: Iterable[Node], addresses: AbstractSet[str]) -> list[Node]:
+    """Return the nodes whose servers run with a route to one of the ``addresses``. They need a restart to drop it."""
+    return [node for node in nodes if not addresses.isdisjoint(_running_routes(node))]
+
+
+def _names_with_unread_config(nodes: Iterable[Node]) -> tuple[str, ...]:
+    return tuple(node.name for node in nodes if not isinstance(node.nats_config, Seen))
 
 
 def _losses_of_departure(

@@ -359,25 +359,36 @@ class Channel:
     async def _receive(self) -> bytes:
         """Return the next bytes of the NATS protocol from the network; empty at the end of the connection.
 
-        On a WebSocket, return the payload of the next data frame, and answer any ping on the way.
+        On a WebSocket, read from the network until a data frame is complete, and return its payload.
         """
         if self._frames is None:
             return await self._reader.read(MAX_LINE_BYTES)
         while True:
             try:
-                for frame in self._frames.received_frames():
-                    if isinstance(frame.payload, tuple):  # the code and the reason of a close frame
-                        return b""
-                    data = frame.payload.encode() if isinstance(frame.payload, str) else bytes(frame.payload)
-                    if frame.opcode is Opcode.PING:
-                        await self._send(self._frames.pong(data))
-                    elif data and frame.opcode is not Opcode.PONG:
-                        return data
+                payload = await self._buffered_payload(self._frames)
             except ParseFailed:
                 raise _UnexpectedError("a WebSocket frame that is too large or not valid") from None
-            if not (data := await self._reader.read(MAX_LINE_BYTES)):
+            if payload is not None:
+                return payload
+            data = await self._reader.read(MAX_LINE_BYTES)
+            if not data:
                 return b""
             self._frames.receive_bytes(data)
+
+    async def _buffered_payload(self, frames: FrameProtocol) -> bytes | None:
+        """Return the payload of the next WebSocket data frame that has arrived, and answer any ping before it.
+
+        Return empty bytes if the server has closed the WebSocket, and ``None`` if more bytes must arrive first.
+        """
+        for frame in frames.received_frames():
+            if isinstance(frame.payload, tuple):  # the code and the reason of a close frame
+                return b""
+            data = frame.payload.encode() if isinstance(frame.payload, str) else bytes(frame.payload)
+            if frame.opcode is Opcode.PING:
+                await self._send(frames.pong(data))
+            elif data and frame.opcode is not Opcode.PONG:
+                return data
+        return None
 
     async def _send(self, data: bytes | bytearray) -> None:
         if self._writer is None:

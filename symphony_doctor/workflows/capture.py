@@ -71,6 +71,10 @@ class Capturer:
             return ""
 
         folder = self._directory / f"capture-{datetime.fromtimestamp(now, UTC):%Y%m%dT%H%M%SZ}-{new_causes[0].code}"
+        return await self._try_capture(folder, report)
+
+    async def _try_capture(self, folder: Path, report: Report) -> str:
+        """Save a bundle and the report to ``folder``. Return a sentence that reports the success or the failure."""
         try:
             await self._capture(folder, report)
         except OSError as error:

@@ -7,9 +7,9 @@ import contextlib
 import signal
 import threading
 import time
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
-from typing import Final
+from typing import Any, Final
 
 from msgspec.structs import replace
 
@@ -124,10 +124,7 @@ async def _probe_as_client(request: Request, cluster: Cluster, codes: frozenset[
     if user is None:
         user = await _make_probe_user(access, cluster, bucket_name)
     if user is None:
-        no_login = ProbeStep(failure=Missing.of(Reason.NO_ORDINARY_USER))
-        node_clients = [ProbeClient(node.name, login=no_login) for node in cluster.nodes]
-        public_clients = [ProbeClient(address.endpoint.url, is_public=True, login=no_login) for address in addresses]
-        return ProbeResults(clients=(*node_clients, *public_clients))
+        return _results_without_user(cluster, [address.endpoint.url for address in addresses])
 
     bucket = buckets.TemporaryBucket(bucket_name, _bucket_replicas(cluster)) if _BUCKET_CHECK in codes else None
     async with contextlib.AsyncExitStack() as stack:
@@ -141,6 +138,14 @@ async def _probe_as_client(request: Request, cluster: Cluster, codes: frozenset[
         bucket=bucket.result if bucket is not None else ProbeBucket(),
         is_own_user=user.made is not None,
     )
+
+
+def _results_without_user(cluster: Cluster, public_urls: Iterable[str]) -> ProbeResults:
+    """Return a failed login for each node and public address, because the doctor has no ordinary user to log in as."""
+    no_login = ProbeStep(failure=Missing.of(Reason.NO_ORDINARY_USER))
+    node_clients = [ProbeClient(node.name, login=no_login) for node in cluster.nodes]
+    public_clients = [ProbeClient(url, is_public=True, login=no_login) for url in public_urls]
+    return ProbeResults(clients=(*node_clients, *public_clients))
 
 
 def _given_user(request: Request, cluster: Cluster) -> Credentials | None:
@@ -201,13 +206,25 @@ def _stop_before_termination(stop: asyncio.Event | None) -> Iterator[None]:
             signal.signal(signal.SIGTERM, previous_handlers[signal.SIGTERM])
         loop.call_soon_threadsafe(stop.set)
 
+    with _handling_signals(previous_handlers, terminate):
+        yield
+    if received_signals:
+        raise SystemExit(SIGNAL_STATUS + received_signals[0])
+
+
+@contextlib.contextmanager
+def _handling_signals(
+    previous_handlers: Mapping[signal.Signals, Any], handle: Callable[[int, object], None]
+) -> Iterator[None]:
+    """Let ``handle`` receive some signals during the block, and restore their ``previous_handlers`` afterwards.
+
+    A signal without a Python handler is left alone, such as SIGHUP when it is ignored under `nohup`.
+    """
     for number, handler in previous_handlers.items():
         if callable(handler):
-            signal.signal(number, terminate)
+            signal.signal(number, handle)
     try:
         yield
     finally:
         for number, handler in previous_handlers.items():
             signal.signal(number, handler)
-    if received_signals:
-        raise SystemExit(SIGNAL_STATUS + received_signals[0])

@@ -57,22 +57,28 @@ class StreamWork(Struct, frozen=True):
     async def record(self) -> tuple[LedgerRecord, ...]:
         """Record the state of streams before the removal, so that ``compare`` can show that nothing was lost.
 
-        An account is recorded if the plan changes one of its streams, or if the doctor can log in to it without adding
-        a temporary signing key. Return one record for each account.
+        Return one record for each account that the plan changes, or that the doctor can read without a temporary key.
         """
-        changed_accounts = {plan.account for plan in self.removal.streams if plan.changes}
-        streams = [
-            plan
-            for plan in self.removal.streams
-            if plan.account in changed_accounts or self.keys.repair_access.has_key(plan.account, self.cluster)
-        ]
 
         async def record_account(account_ledger: Ledger, plans: Sequence[StreamPlan]) -> LedgerRecord:
             # these streams have no leader until the peer is removed, because it has one of their two replicas
             blocked = {plan.name for plan in plans if plan.is_blocked}
             return await account_ledger.record(plans[0].account, (plan.name for plan in plans), blocked)
 
-        return tuple(await self._for_each_account(streams, record_account))
+        return tuple(await self._for_each_account(self._streams_to_record(), record_account))
+
+    def _streams_to_record(self) -> list[StreamPlan]:
+        """Return all streams of the accounts whose state is recorded before the removal.
+
+        An account is recorded if the plan changes one of its streams, or if the doctor can log in to it without adding
+        a temporary signing key.
+        """
+        changed_accounts = {plan.account for plan in self.removal.streams if plan.changes}
+        return [
+            plan
+            for plan in self.removal.streams
+            if plan.account in changed_accounts or self.keys.repair_access.has_key(plan.account, self.cluster)
+        ]
 
     async def prepare(self) -> None:
         """Add replicas to the streams and consumers that have too few, or move them, while the node still runs."""
@@ -115,22 +121,23 @@ class StreamWork(Struct, frozen=True):
         has its new replica already may not have filled it yet.
         """
         recorded_accounts = {record.account for record in records}
-
-        async def complete_stream(account_ledger: Ledger, plan: StreamPlan) -> None:
-            """Wait until the removed peer's replica is replaced, then scale the stream and its consumers as planned."""
-            for peer in (self.removal.peer, *map(peer_id, self.removal.further_servers)):
-                await evacuation.await_replacement(account_ledger.account, plan.name, peer)
-            if plan.treatment is Treatment.LOWER:
-                # refuses if the replica that is sure to stay lacks messages
-                await ScalingGuard(account_ledger, plan.account, ()).record(plan.name, plan.replicas)
-            await scaling.scale(account_ledger.account, plan.name, plan.replicas)
-            if plan.consumers:
-                await evacuation.replicate_consumers(account_ledger.account, plan.name, plan.consumers)
-
         plans = (plan for plan in self.removal.streams if plan.changes or plan.account in recorded_accounts)
         # interest streams go first: after `protect`, they keep acknowledged messages until they are scaled
         interest_first = sorted(plans, key=lambda plan: not plan.is_interest)
-        await self._for_each_stream(interest_first, complete_stream)
+        await self._for_each_stream(interest_first, self._complete_stream)
+
+    async def _complete_stream(self, account_ledger: Ledger, plan: StreamPlan) -> None:
+        """Wait until the removed peers' replicas are replaced, then scale a stream and its consumers as planned.
+
+        Lowering the replica count is refused if the replica that is sure to stay lacks messages.
+        """
+        for peer in (self.removal.peer, *map(peer_id, self.removal.further_servers)):
+            await evacuation.await_replacement(account_ledger.account, plan.name, peer)
+        if plan.treatment is Treatment.LOWER:
+            await ScalingGuard(account_ledger, plan.account, ()).record(plan.name, plan.replicas)
+        await scaling.scale(account_ledger.account, plan.name, plan.replicas)
+        if plan.consumers:
+            await evacuation.replicate_consumers(account_ledger.account, plan.name, plan.consumers)
 
     async def compare(self, records: Iterable[LedgerRecord]) -> list[str]:
         """Compare the streams with their record on every server, and return the differences."""

@@ -22,21 +22,27 @@ _FAILURES: Final = SLOW_READS | {Reason.NO_CONNECTION, Reason.REMOTE_PERMISSION_
 
 
 def without_failed_peers(request: Request, report: Report, cluster: Cluster) -> Request | None:
-    """Return the request without the unnamed peers whose files SSH could not read in full, and print their hosts.
+    """Return the request without the peers whose files SSH could not read in full, and print their hosts.
 
+    This drops only peers that the doctor has tried on its own, and never one for which the user has asked for SSH.
     Return ``None`` if no such peer has failed.
     """
-    host_by_place = {
-        node.place: node.host.host
-        for node in request.directories
-        if isinstance(node.host, SshHost) and node.host.is_unasked
-    }
+    host_by_place = _unasked_ssh_hosts(request)
     failed = {place: host for place, host in host_by_place.items() if _has_failed(place, report, cluster)}
     if not failed:
         return None
     print_notice(f"Continuing without the files of {', '.join(failed.values())}: SSH could not read them all")
     directories = tuple(node for node in request.directories if node.place not in failed)
     return replace(request, directories=directories, unread_hosts=(*request.unread_hosts, *failed.values()))
+
+
+def _unasked_ssh_hosts(request: Request) -> dict[str, str]:
+    """Return the hosts that SSH reads although the user has not asked for it, by the place of their node."""
+    return {
+        node.place: node.host.host
+        for node in request.directories
+        if isinstance(node.host, SshHost) and node.host.is_unasked
+    }
 
 
 def _has_failed(place: str, report: Report, cluster: Cluster) -> bool:

@@ -138,17 +138,28 @@ class OpenFolder:
         meta = replace(stream.meta, path=f"{relative}/{posixpath.basename(stream.meta.path)}")
         archive = replace(stream.archive, path=f"{relative}/{posixpath.basename(stream.archive.path)}")
         if copy.folder == self.path:
-            # this backup continues in the folder of an interrupted one, so the files only need the right paths
+            # This backup continues in the folder of an interrupted one, so there is nothing to link. The files can be
+            # used if they are in the right directory already.
             has_right_paths = (meta, archive) == stream.files
             return stream if has_right_paths else None
+        links = [(stream.meta.path, meta.path), (stream.archive.path, archive.path)]
+        if not self._link_files(copy.folder, links, relative):
+            return None
+        return replace(stream, meta=meta, archive=archive, is_linked=True)
+
+    def _link_files(self, earlier_folder: Path, links: list[tuple[str, str]], relative: str) -> bool:
+        """Create the directory ``relative`` anew, and hard-link files into it. Return false if a link fails.
+
+        Each of the ``links`` is a file's path in the ``earlier_folder``, and its path in this backup.
+        """
         shutil.rmtree(self.path / relative, ignore_errors=True)
         make_directory(self.path / relative)
         try:
-            for old, new in ((stream.meta, meta), (stream.archive, archive)):
-                os.link(copy.folder / old.path, self.path / new.path, follow_symlinks=False)
+            for old_path, new_path in links:
+                os.link(earlier_folder / old_path, self.path / new_path, follow_symlinks=False)
         except OSError:
-            return None
-        return replace(stream, meta=meta, archive=archive, is_linked=True)
+            return False
+        return True
 
     def finish(self, manifest: BackupManifest) -> Backup:
         """Sync the folder, write its manifest, and give it its final name, with a suffix if it is incomplete."""
@@ -177,24 +188,31 @@ def seal(folder: Path, manifest: BackupManifest) -> None:
 
 
 def _remove_strays(folder: Path, paths_to_keep: set[str]) -> list[str]:
-    """Remove all files but the relative ``paths_to_keep``, and empty directories. Return the paths that remain.
+    """Remove all files but the relative ``paths_to_keep``, and empty directories. Return the full paths that remain.
 
-    An interrupted run can leave such files, for example those of a stream that was deleted since.
+    An interrupted run can leave such files, for example those of a stream that was deleted since. Subdirectories are
+    visited before their parent, because their removal can leave the parent empty.
     """
-    prefix_length = len(f"{folder}/")
     remaining = []
     for parent, _, names in os.walk(folder, topdown=False):
         paths = [f"{parent}/{name}" for name in names]
-        wanted_paths = [path for path in paths if path[prefix_length:] in paths_to_keep]
-        for stray in set(paths) - set(wanted_paths):
-            Path(stray).unlink()
-        remaining += wanted_paths
-        is_empty_subdirectory = not wanted_paths and parent != str(folder) and not any(Path(parent).iterdir())
+        remaining_files = _remove_files_except(paths, folder, paths_to_keep)
+        remaining += remaining_files
+        is_empty_subdirectory = not remaining_files and parent != str(folder) and not any(Path(parent).iterdir())
         if is_empty_subdirectory:
             Path(parent).rmdir()
         else:
             remaining.append(parent)
     return remaining
+
+
+def _remove_files_except(paths: list[str], folder: Path, paths_to_keep: set[str]) -> list[str]:
+    """Remove the files at ``paths``, except the ``paths_to_keep``, which are relative to ``folder``. Return these."""
+    prefix_length = len(f"{folder}/")
+    wanted_paths = [path for path in paths if path[prefix_length:] in paths_to_keep]
+    for stray in set(paths) - set(wanted_paths):
+        Path(stray).unlink()
+    return wanted_paths
 
 
 def _new_name(directory: Path, started_at: datetime) -> str:

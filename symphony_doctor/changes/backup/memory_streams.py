@@ -90,8 +90,8 @@ async def replay(client: JetStreamClient, config: Mapping[str, Any], file: Binar
     """Restore a stream in memory from a stream.arc.s2 ``file``: create the stream, and publish each unexpired message.
 
     This is for servers before NATS 2.15, which cannot load such a stream. Each message keeps its sequence, but gets
-    a new time. A server skips no sequence, so temporary empty messages, the fillers, use up those of deleted
-    messages.
+    a new time. A server numbers its messages without gaps. So if the archive has the messages 1 and 4, temporary
+    empty messages, the fillers, are published as 2 and 3.
 
     The stream is left with a staging configuration, whose private subjects keep clients out. The caller creates the
     consumers, and then updates the stream to ``config``. Raises ``RequestFailed``.
@@ -112,7 +112,8 @@ async def replay(client: JetStreamClient, config: Mapping[str, Any], file: Binar
         # the doctor's clock must not decide which messages have expired
         server_time = datetime.fromisoformat(info.created)
         unexpired = (message for message in archive.messages() if not message.is_expired(config, server_time))
-        # a server checks ``Nats-Expected-`` headers again, so a filler must resemble the message that one refers to
+        # A ``Nats-Expected-`` header makes a message depend on an earlier one, and the server checks the header again
+        # now. If that earlier message is gone, its filler must resemble it.
         fillers = _Fillers(client, config, _expected_predecessors(unexpired))
         await fillers.make_room(staging)  # raises max_bytes, so that the fillers push out no real message
         for message, headers, data in as_published(config, archive, server_time):
@@ -123,9 +124,7 @@ async def replay(client: JetStreamClient, config: Mapping[str, Any], file: Binar
             next_sequence = message.sequence + 1
 
         # the stream must also end at its saved sequence if its last messages were deleted or have expired
-        last_seq = state["last_seq"]
-        for message in archive.messages():
-            last_seq = max(last_seq, message.sequence)
+        last_seq = _end_sequence(archive, state["last_seq"])
         await fillers.fill(next_sequence, last_seq + 1)
         # reset max_bytes, which ``make_room`` may have raised
         await client.update_stream(staging)
@@ -165,6 +164,14 @@ def _start_sequence(archive: Archive, first_seq: int) -> int:
     predecessors = _expected_predecessors(archive.messages())
     lowest = min((first_seq, *predecessors.subjects, *predecessors.id_headers))
     return max(1, lowest)
+
+
+def _end_sequence(archive: Archive, last_seq_in_state: int) -> int:
+    """Return the last sequence of a saved stream: the one in its saved state, unless a saved message is later."""
+    last_seq = last_seq_in_state
+    for message in archive.messages():
+        last_seq = max(last_seq, message.sequence)
+    return last_seq
 
 
 class _Fillers:

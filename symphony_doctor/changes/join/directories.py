@@ -60,23 +60,32 @@ async def _locate_safely(node: PlannedNode, path: str) -> PathLocation:
 
 
 async def require_own_directories(nodes: Sequence[PlannedNode]) -> None:
-    """Raise ``InputError`` if a node would use the store of another node, or would move another's directory aside."""
+    """Raise ``InputError`` if a node would use the store of another node, or would move another's directory aside.
+
+    Each directory that a node has now or will have is compared with the one that each other node will have.
+    """
     current_directories = {node.name: await _identities(node.before) for node in nodes}
     planned_directories = {node.name: await _identities(node.after) for node in nodes}
-    # a new node is named first, because its files are the ones to change
+    # if a new node and a member share a directory, the error asks to change the new node
     new_nodes_first = sorted(permutations(nodes, 2), key=lambda pair: pair[0].is_member)
     for node, other in new_nodes_first:
         for setting, directory in planned_directories[other.name].items():
             current = current_directories[node.name][setting]
             planned = planned_directories[node.name][setting]
             is_shared = directory.is_same(current) or directory.is_same(planned)
-            # the accounts of a member stay where they are
-            must_be_exclusive = setting == _STORE or not node.is_member
-            if is_shared and must_be_exclusive:
+            if is_shared and _must_be_exclusive(node, setting):
                 raise InputError(
                     f"{node.name}: {setting} leads to {directory.real_path}, which {other.name} uses. Give "
                     f"{node.name} another volume, or choose another directory in its nats.config"
                 )
+
+
+def _must_be_exclusive(node: PlannedNode, setting: str) -> bool:
+    """Tell whether no other node may use the directory that a node's ``setting`` names.
+
+    A store is never shared. The directory of accounts matters only for a new node, because a join moves it aside.
+    """
+    return setting == _STORE or not node.is_member
 
 
 async def _identities(files: NodeConfiguration) -> dict[str, DirectoryIdentity]:

@@ -112,9 +112,11 @@ def uvarint(data: bytes, offset: int = 0) -> tuple[int, int]:
 def _decode_elements(data: bytes, offset: int, size: int) -> bytes:
     """Decompress the elements of a block, which begin at ``offset``. Raises ``S2Error`` and ``IndexError``.
 
-    An element begins with a tag byte. It is either a literal, whose bytes follow, or a copy of ``length`` bytes from
-    ``distance`` bytes back in the output. No copy may take the output beyond ``size``. This is one function, because
-    a call for each element would be slow.
+    An element begins with a tag byte, whose lowest two bits give its kind. It is either a literal, whose bytes
+    follow, or a copy of ``length`` bytes from ``distance`` bytes back in the output. For example, the literal "ab"
+    and a copy with distance 2 and length 5 give "abababa". No copy may take the output beyond ``size``.
+
+    This is one function, because a call for each element would be slow.
     """
     output = bytearray()
     end = len(data)

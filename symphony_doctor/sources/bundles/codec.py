@@ -18,7 +18,7 @@ import json
 import types
 from collections.abc import Callable
 from enum import Enum
-from functools import cache
+from functools import cache, partial
 from typing import Any, Union, cast, get_args, get_origin
 
 from msgspec import NODEFAULT, Struct
@@ -307,7 +307,10 @@ def _is_struct(kind: object) -> bool:
 
 
 def _tagged_codec(codec_by_class: dict[type, Codec]) -> Codec:
-    """Return the codec of a union of structs. A value is an object with one key, the name of its class."""
+    """Return the codec of a union of structs. In JSON, a value is an object whose one key is the name of its class.
+
+    For example, a ``Missing`` becomes ``{"Missing": {...}}``.
+    """
     codec_by_name = {cls.__name__: inner for cls, inner in codec_by_class.items()}
     one_of_names = f"one of {', '.join(codec_by_name)}"
 
@@ -322,23 +325,29 @@ def _tagged_codec(codec_by_class: dict[type, Codec]) -> Codec:
             raise CodecError(one_of_names, "a different name")
         return _read_field(name, codec_by_name[name].decode, content)
 
-    def read(stream: JsonStream) -> object:
-        """Read the struct from an object that must have exactly one key."""
-        if stream.peek() != "{":
-            return decode(stream.value())  # this raises the error for the wrong type
-        struct = None
-        for name in stream.fields():
-            is_second_key = struct is not None
-            if is_second_key or name not in codec_by_name:
-                raise CodecError(one_of_names, "a different name")
-            struct = _read_field(name, codec_by_name[name].read, stream)
-        if struct is None:
-            return decode({})  # raises the error for an empty object
-        return struct
-
+    read = partial(_read_tagged, codec_by_name, one_of_names, decode)
     # a union with `Missing` is evidence, which can have any size; a large type is read piece by piece
     is_evidence = Missing in codec_by_class
     return Codec(encode, decode, read, is_large=is_evidence or any(inner.is_large for inner in codec_by_name.values()))
+
+
+def _read_tagged(codec_by_name: dict[str, Codec], one_of_names: str, decode: Convert, stream: JsonStream) -> object:
+    """Read a struct from a JSON object whose only key is the name of its class, such as ``{"Missing": {...}}``.
+
+    Raises ``CodecError`` for any other value. ``one_of_names`` lists the valid keys for that error. ``decode`` converts
+    a complete value of the same union, and is called only to raise its error for a value of the wrong shape.
+    """
+    if stream.peek() != "{":
+        return decode(stream.value())
+    struct = None
+    for name in stream.fields():
+        is_second_key = struct is not None
+        if is_second_key or name not in codec_by_name:
+            raise CodecError(one_of_names, "a different name")
+        struct = _read_field(name, codec_by_name[name].read, stream)
+    if struct is None:
+        return decode({})
+    return struct
 
 
 def _read_field(name: str, read: Convert, source: object) -> object:

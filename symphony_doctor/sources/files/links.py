@@ -49,13 +49,29 @@ def trusted_target(path: str, home: str, entry_at: Callable[[str], PathEntry | N
     ``path``. ``entry_at`` returns the type, mode and owner at a path.
     """
     owner = entry_at(home)
+    resolution = _resolve_links(path, owner, entry_at)
+    if owner is None or resolution is None:
+        return None
+    target, link_writers = resolution
+    if link_writers == {_ROOT}:
+        return target
+    # the node's owner controls a link, so that user must be able to read the target without root
+    return target if _is_open_to(owner, target, home, entry_at) else None
+
+
+def _resolve_links(
+    path: str, owner: PathEntry | None, entry_at: Callable[[str], PathEntry | None]
+) -> tuple[str, set[int]] | None:
+    """Resolve a path one component at a time, as the kernel does. Return the real path, and who can change its links.
+
+    Those users are root, and the owners of each link and of its directory. ``owner`` is the entry of the node's
+    directory. Return ``None`` if an entry is unknown, or if a link must not be followed.
+    """
     resolved = "/"
     remaining_parts = path.split("/")
-    # the users who can change a link on the way: the owner of each link, and of its directory
     link_writers = {_ROOT}
     link_count = 0
     while remaining_parts:
-        # resolve one component at a time, as the kernel does. A link is replaced by the components of its target
         part = remaining_parts.pop(0)
         child = posixpath.normpath(posixpath.join(resolved, part))
         folder = entry_at(resolved)
@@ -67,17 +83,22 @@ def trusted_target(path: str, home: str, entry_at: Callable[[str], PathEntry | N
             continue
         link_writers |= {folder.user, entry.user}
         link_count += 1
-        # a shared folder is one whose entries users other than its owner can replace
-        can_others_change = _is_shared(folder) or not link_writers <= {_ROOT, owner.user}
-        if can_others_change or link_count > _MAX_LINKS:
+        if not _may_follow(folder, link_writers, owner.user, link_count):
             return None
+        # replace the link by the components of its target
         if entry.target.startswith("/"):
             resolved = "/"
         remaining_parts = [*entry.target.split("/"), *remaining_parts]
-    if link_writers == {_ROOT}:
-        return resolved
-    # the node's owner controls a link, so that user must be able to read the target without root
-    return resolved if owner is not None and _is_open_to(owner, resolved, home, entry_at) else None
+    return resolved, link_writers
+
+
+def _may_follow(folder: PathEntry, link_writers: set[int], node_owner: int, link_count: int) -> bool:
+    """Tell whether only root and the node's owner can change a link in ``folder``, and the path has few enough links.
+
+    ``link_writers`` own the path's links so far or their directories, and ``link_count`` is the number of those links.
+    """
+    can_others_change = _is_shared(folder) or not link_writers <= {_ROOT, node_owner}
+    return not can_others_change and link_count <= _MAX_LINKS
 
 
 def _is_shared(folder: PathEntry) -> bool:

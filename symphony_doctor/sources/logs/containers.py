@@ -32,9 +32,11 @@ async def collect_output(
     is_slow: bool = False,
     since: float | None = None,
 ) -> Evidence[tuple[Log, ...]]:
-    """Read the log of a container, and of the one before it in the same pod unless it ``is_first``.
+    """Fetch a container's log with a command such as `kubectl logs`, add the text to ``outputs``, and parse it.
 
-    The text is added to ``outputs``. Of a log that ``is_slow``, fewer lines are requested.
+    A restarted pod also has the log of its previous container, which is read too unless this container ``is_first``
+    in its pod. Of a log that ``is_slow``, fewer lines are requested. If the commands or the parsing time out, or if
+    there is no output, return why the log is missing.
     """
     max_lines = _MAX_LINES_IF_SLOW if is_slow else _MAX_LINES
     commands = _log_commands(host, max_lines, is_first=is_first)
@@ -48,6 +50,7 @@ async def collect_output(
         return _why_no_output(host, answers[0])
 
     outputs.contents.update(contents)
+    # a log that fills the requested number of lines may have older ones
     is_tail = any(content.count(b"\n") >= max_lines for content in contents.values())
     parse = partial(
         read,
@@ -64,9 +67,16 @@ async def collect_output(
         logs = await run_in_thread(parse, deadline)
     except TimeoutError:
         return Missing.of(Reason.LOG_TIMED_OUT, detail=title)
+    return _with_command_in_failure(logs, commands[0])
+
+
+def _with_command_in_failure(logs: Evidence[tuple[Log, ...]], command: Sequence[str]) -> Evidence[tuple[Log, ...]]:
+    """Return parsed ``logs`` as they are, but name the ``command`` if its output is not the log of a server.
+
+    The parser's own message for that case assumes that the user has named a log file.
+    """
     if isinstance(logs, Missing) and logs.reason is Reason.INVALID:
-        # replace the message, because it assumes that the user has named a log file
-        return Missing.of(Reason.INVALID, logs.where, f"`{' '.join(commands[0])}` prints no line of the server")
+        return Missing.of(Reason.INVALID, logs.where, f"`{' '.join(command)}` prints no line of the server")
     return logs
 
 

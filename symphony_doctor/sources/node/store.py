@@ -429,15 +429,21 @@ class StoreDirectory(PartialRead):
         # A read that hangs never reports its stream. But streams are read in sorted order, so it is the one after
         # the last stream that was read.
         hung_names = {_name_after(previous, names.value) for previous in self._streams_before_hang[account]}
-
-        def read() -> Iterator[tuple[str, bytes | Missing]]:
-            readable_names = [name for name in names.value if name not in hung_names]
-            metas = self.files.read_files(folder, [f"{name}/meta.inf" for name in readable_names], META_LIMIT)
-            for name, meta in zip(readable_names, metas, strict=True):
-                yield name, meta.value if isinstance(meta, Seen) else meta
-            yield from ((name, Missing.of(Reason.READ_TIMED_OUT)) for name in hung_names if name)
-
+        read = partial(self._read_metas_except, folder, names.value, hung_names)
         return Seen(AccountStreams(b"", read), folder)
+
+    def _read_metas_except(
+        self, folder: str, names: Iterable[str], hung_names: set[str]
+    ) -> Iterator[tuple[str, bytes | Missing]]:
+        """Yield the name and the meta.inf of each stream in ``folder``, or why the file is missing.
+
+        The streams in ``hung_names`` are not read. They come last, as timed out; an empty name stands for no stream.
+        """
+        readable_names = [name for name in names if name not in hung_names]
+        metas = self.files.read_files(folder, [f"{name}/meta.inf" for name in readable_names], META_LIMIT)
+        for name, meta in zip(readable_names, metas, strict=True):
+            yield name, meta.value if isinstance(meta, Seen) else meta
+        yield from ((name, Missing.of(Reason.READ_TIMED_OUT)) for name in hung_names if name)
 
     def _parse_streams(
         self, reading: CurrentRead, account: str, folder: str, streams: AccountStreams

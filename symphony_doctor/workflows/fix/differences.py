@@ -34,7 +34,7 @@ async def with_differences(whole_plan: WholePlan, cluster: Cluster, shells: Mapp
     node. If that step is refused, the key is dropped from the plan, and so are the repairs that wait for the key.
     """
     dry_run = DryRun(cluster, shells)
-    has_lost_key = False
+    is_key_step_refused = False
     steps = []
     refusals: list[RefusedStep] = []
     for planned in whole_plan.plan.steps:
@@ -42,20 +42,32 @@ async def with_differences(whole_plan: WholePlan, cluster: Cluster, shells: Mapp
         if is_cause_refused:
             continue
         try:
-            difference = await _difference(planned, shells)
-            # a node that cannot be read now is no reason to refuse: the step examines it when it is executed
-            with suppress(NodeFailed):
-                await dry_run.procedure(planned.step)
-            steps.append(replace(planned, difference=difference))
+            steps.append(await _after_dry_run(planned, dry_run, shells))
         except (RepairRefused, DoctorError) as error:
             refusals.append(refuse_step(planned, str(error)))
             if _loads_system_key(planned, whole_plan):
-                has_lost_key = True
-    if has_lost_key:
-        steps = [planned for planned in steps if planned.id not in whole_plan.waiting]
-        whole_plan = replace(whole_plan, key=None, waiting=frozenset(), deferred=())
+                is_key_step_refused = True
     plan = replace(whole_plan.plan, steps=tuple(steps), refused_steps=(*whole_plan.plan.refused_steps, *refusals))
-    return replace(whole_plan, plan=plan)
+    checked_plan = replace(whole_plan, plan=plan)
+    return _without_system_key(checked_plan) if is_key_step_refused else checked_plan
+
+
+async def _after_dry_run(planned: PlannedStep, dry_run: DryRun, shells: Mapping[str, NodeShell]) -> PlannedStep:
+    """Return a step with the diff of its files. Raises ``RepairRefused`` or ``DoctorError`` if it cannot finish.
+
+    A node that the dry run cannot read is no reason to refuse, because the step examines it when it is executed.
+    """
+    difference = await _difference(planned, shells)
+    with suppress(NodeFailed):
+        await dry_run.procedure(planned.step)
+    return replace(planned, difference=difference)
+
+
+def _without_system_key(whole_plan: WholePlan) -> WholePlan:
+    """Return a plan without its new signing key for the system account, and without the repairs that wait for it."""
+    steps = tuple(planned for planned in whole_plan.plan.steps if planned.id not in whole_plan.waiting)
+    plan = replace(whole_plan.plan, steps=steps)
+    return replace(whole_plan, plan=plan, key=None, waiting=frozenset(), deferred=())
 
 
 def _loads_system_key(planned: PlannedStep, whole_plan: WholePlan) -> bool:

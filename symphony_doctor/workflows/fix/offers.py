@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
@@ -38,6 +38,28 @@ _MAX_PLANNED_STREAMS: Final = 20_000
 """Each plan reads all streams, so a large cluster gets fewer plans: about this many streams for one check."""
 
 
+class _OfferContext(NamedTuple):
+    """What all commands of `fix` that one report offers are built from."""
+
+    planner: Planner
+    request: Request
+    given: RepairOptions
+    """the options of the repair that has just run, or else the defaults"""
+    attempted: Collection[str]
+    """the IDs of the findings that this repair has dealt with"""
+    common_options: tuple[str, ...]
+    """the arguments with which each command ends"""
+
+
+class _TrialResults(NamedTuple):
+    """The results of the trial plans for all values of ``--select``."""
+
+    offered_by_id: dict[str, ReportedFinding]
+    """the findings that have gained a command, or the reason why there is none"""
+    default_plans: list[WholePlan]
+    """the plans that a `fix` without ``--select`` would apply too"""
+
+
 def with_fix_commands(
     report: Report,
     cluster: Cluster,
@@ -63,35 +85,56 @@ def with_fix_commands(
     given = given or RepairOptions(credentials=request.repair_credentials)
     planner = Planner(cluster, request, given, load_actions([BUILT_IN_ACTIONS]).actions, services)
     common_options = (*_verify_options(cluster, request), *given.service_options, *_lost_options(given), *options)
+    context = _OfferContext(planner, request, given, attempted, common_options)
     sample_size = _sample_size(cluster)
 
-    offered_by_id = {
+    changed_by_id = {
         root.id: _with_dry_run_refusal(root, obstacles[root.id]) for root in report.roots if root.id in obstacles
     }
-    # the plans that a `fix` without --select would apply too
-    default_plans: list[WholePlan] = []
-    for selection, findings in _selections(report, obstacles, max_choices=sample_size):
-        sample = _sample(findings, sample_size)
-        whole_plan = _try_plan(planner, report, sample)
-        if whole_plan is None:
-            continue  # the planner has failed
-        repaired_ids = _worth_offering(whole_plan, given, attempted)
-        if any(reported.id in repaired_ids and _is_default_repair(reported) for reported in sample):
-            default_plans.append(whole_plan)
-        flags = (*Permit.options(whole_plan.permits), *_credential_options([whole_plan], request))
-        command = ("symphony-doctor", "fix", "--select", _with_follow_ups(selection, sample), *flags, *common_options)
-        offered_by_id.update(_offers(findings, sample, whole_plan, repaired_ids, command))
-    report = replace(report, findings=tuple(offered_by_id.get(reported.id, reported) for reported in report.findings))
+    trials = _try_selections(report, context, omitted_ids=obstacles, sample_size=sample_size)
+    changed_by_id.update(trials.offered_by_id)
+    report = replace(report, findings=tuple(changed_by_id.get(reported.id, reported) for reported in report.findings))
     # let each blocked remedy name the finding that must be repaired first
     report = with_waits(report)
+    return _with_command_for_all(report, context, trials.default_plans)
 
-    if not default_plans or request.verification is not None:
+
+def _try_selections(
+    report: Report, context: _OfferContext, *, omitted_ids: Collection[str], sample_size: int
+) -> _TrialResults:
+    """Make a trial plan for each value of ``--select``, and give its command to the findings that the plan repairs.
+
+    Planning is slow, so each plan covers a sample of at most ``sample_size`` findings. A command gets the permits and
+    the credentials that its plan uses. The findings with the ``omitted_ids`` are not planned.
+    """
+    results = _TrialResults(offered_by_id={}, default_plans=[])
+    for selection, findings in _selections(report, omitted_ids, max_choices=sample_size):
+        sample = _sample(findings, sample_size)
+        whole_plan = _try_plan(context.planner, report, sample)
+        if whole_plan is None:
+            continue  # the planner has failed
+        repaired_ids = _worth_offering(whole_plan, context.given, context.attempted)
+        if any(reported.id in repaired_ids and _is_default_repair(reported) for reported in sample):
+            results.default_plans.append(whole_plan)
+        flags = (*Permit.options(whole_plan.permits), *_credential_options([whole_plan], context.request))
+        selected = _with_follow_ups(selection, sample)
+        command = ("symphony-doctor", "fix", "--select", selected, *flags, *context.common_options)
+        results.offered_by_id.update(_offers(findings, sample, whole_plan, repaired_ids, command))
+    return results
+
+
+def _with_command_for_all(report: Report, context: _OfferContext, plans: Sequence[WholePlan]) -> Report:
+    """Return the report with one command of `fix`, without ``--select``, that applies all of the ``plans``.
+
+    No command is added if there is no plan, if the report is from `verify`, or if that very command has just run.
+    """
+    if not plans or context.request.verification is not None:
         return report
-    permits = _permits_for_all(report, default_plans, planner)
-    if attempted and _has_just_run(permits, given):
+    permits = _permits_for_all(report, plans, context.planner)
+    if context.attempted and _has_just_run(permits, context.given):
         return report
-    flags = (*Permit.options(permits), *_credential_options(default_plans, request))
-    return replace(report, repair_arguments=("symphony-doctor", "fix", *flags, *common_options))
+    flags = (*Permit.options(permits), *_credential_options(plans, context.request))
+    return replace(report, repair_arguments=("symphony-doctor", "fix", *flags, *context.common_options))
 
 
 def _worth_offering(whole_plan: WholePlan, given: RepairOptions, attempted: Collection[str]) -> frozenset[str]:
@@ -119,25 +162,28 @@ def _is_default_repair(reported: ReportedFinding) -> bool:
 def _selections(
     report: Report, omitted_ids: Collection[str], max_choices: int
 ) -> Iterator[tuple[str, Sequence[ReportedFinding]]]:
-    """Yield each value of ``--select`` with its root findings, for the built-in checks.
+    """Yield each value of ``--select`` that is worth a trial plan, with the root findings that it selects.
 
-    A choice of the operator is always selected by its ID, up to ``max_choices`` for a check. Other findings are
-    selected by the code of their check if it has many of them, or only one finding at all.
-
-    Selections whose findings share a restart are merged into one.
+    A choice is a finding whose repair the operator must decide on. It is always selected by its own ID, for at most
+    ``max_choices`` findings of a check. Other findings are selected by the code of their check if it has many findings
+    or only one, and otherwise by their IDs. Selections whose findings share a restart are merged into one.
     """
     finding_counts = Counter(reported.code for reported in report.findings)
-    roots = _built_in_roots_with_remedies(report)
     findings_by_selection: dict[str, Sequence[ReportedFinding]] = {}
-    roots_by_code = by_key((reported.code, reported) for reported in roots if reported.id not in omitted_ids)
-    for code, findings in roots_by_code.items():
-        choices = [reported for reported in findings if is_choice(reported)]
+    for code, findings in _roots_by_code(report, omitted_ids).items():
+        choices = list(filter(is_choice, findings))
         for choice in choices[:max_choices]:
             yield choice.id, [choice]
 
         ordinary = [reported for reported in findings if not is_choice(reported)]
         findings_by_selection.update(_select_by_code_or_id(code, ordinary, finding_counts[code]))
     yield from _merge_shared_restarts(findings_by_selection)
+
+
+def _roots_by_code(report: Report, omitted_ids: Collection[str]) -> Mapping[str, Sequence[ReportedFinding]]:
+    """Return the root findings with remedies by the code of their built-in check, except the ``omitted_ids``."""
+    roots = _built_in_roots_with_remedies(report)
+    return by_key((reported.code, reported) for reported in roots if reported.id not in omitted_ids)
 
 
 def _built_in_roots_with_remedies(report: Report) -> list[ReportedFinding]:
@@ -235,42 +281,70 @@ def _offers(
 ) -> dict[str, ReportedFinding]:
     """Return findings by ID: with the ``command`` if the plan repairs them, or with its reason if it refuses them.
 
-    The plan was made for only a ``sample`` of the ``findings``, and repairs the ``repaired_ids``. A finding outside the
-    sample gets the command if the plan has a step for one of its kind: with the same check and the same actions.
+    The plan was made for only a ``sample`` of the ``findings``, and repairs the ``repaired_ids``. The findings outside
+    the sample that are of the same kind as a repaired one get the command too. All others are left out.
     """
-    action_by_id = {planned.finding: planned.step.action for planned in whole_plan.plan.steps}
-    repaired = [reported for reported in sample if reported.id in repaired_ids]
-    action_by_kind = {_kind(reported): action_by_id.get(reported.id) for reported in repaired}
-    refusals = {refused_steps.finding: refused_steps for refused_steps in whole_plan.plan.refused_steps}
-    sampled_ids = {reported.id for reported in sample}
-
+    action_by_id = _repair_actions(findings, sample, whole_plan, repaired_ids)
+    refusals = {refused_step.finding: refused_step for refused_step in whole_plan.plan.refused_steps}
     offered = {}
     for reported in findings:
-        action_of_kind = action_by_kind.get(_kind(reported))
-        resembles_repaired = reported.id not in sampled_ids and action_of_kind
-        if reported.id in repaired_ids or resembles_repaired:
-            action = action_by_id.get(reported.id, action_of_kind)
-            offered[reported.id] = _with_command(reported, action, command)
+        if reported.id in action_by_id:
+            offered[reported.id] = _with_command(reported, action_by_id[reported.id], command)
         elif reported.id in refusals:
             remedies = [_with_refusal(remedy, refusals[reported.id]) for remedy in reported.finding.remedies]
             offered[reported.id] = reported.with_remedies(remedies)
     return offered
 
 
+def _repair_actions(
+    findings: Sequence[ReportedFinding],
+    sample: Sequence[ReportedFinding],
+    whole_plan: WholePlan,
+    repaired_ids: Collection[str],
+) -> dict[str, str | None]:
+    """Return the action that would repair each repairable finding, by ID; ``None`` if its repair has no planned step.
+
+    The plan was made for only a ``sample`` of the ``findings``, and repairs the ``repaired_ids``. A finding outside the
+    sample is assumed to get the same action as a repaired one of its kind: with the same check and the same actions.
+    """
+    planned_actions = {planned.finding: planned.step.action for planned in whole_plan.plan.steps}
+    action_by_kind = _actions_by_kind(sample, repaired_ids, planned_actions)
+    sampled_ids = {reported.id for reported in sample}
+    action_by_id = {}
+    for reported in findings:
+        action_of_kind = action_by_kind.get(_kind(reported))
+        resembles_repaired = reported.id not in sampled_ids and action_of_kind
+        if reported.id in repaired_ids or resembles_repaired:
+            action_by_id[reported.id] = planned_actions.get(reported.id, action_of_kind)
+    return action_by_id
+
+
+def _actions_by_kind(
+    sample: Sequence[ReportedFinding], repaired_ids: Collection[str], planned_actions: Mapping[str, str]
+) -> dict[tuple[str | None, ...], str | None]:
+    """Return the planned action for each kind of finding that is repaired. ``planned_actions`` are by finding ID."""
+    return {_kind(reported): planned_actions.get(reported.id) for reported in sample if reported.id in repaired_ids}
+
+
 def _with_command(reported: ReportedFinding, action: str | None, command: tuple[str, ...]) -> ReportedFinding:
     """Put a command of `fix` into the remedy that has the planned ``action``, or else into the first remedy.
 
-    ``action`` is ``PROCEDURE`` for a remedy that names no action, and ``None`` if the finding has no planned step. A
+    ``action`` is ``PROCEDURE`` for a remedy that names no action, and ``None`` if the finding has no planned step. In
+    both cases, a remedy that rebuilds a node moves to the front, because the screen shows only the first remedy. A
     remedy without manual commands also gets this one as its command.
     """
     remedies = reported.finding.remedies
     if action in {PROCEDURE, None}:
-        # the screen shows the first remedy, so a rebuild moves to the front
         remedies = tuple(sorted(remedies, key=lambda remedy: not remedy.rebuilds))
-    matching = [remedy for remedy in remedies if (remedy.action or PROCEDURE) == action]
-    chosen = matching[0] if matching else remedies[0]
+    chosen = _remedy_with_action(remedies, action)
     offer = replace(chosen, fix_arguments=command, commands=chosen.commands or (Command(command),))
     return reported.with_remedies(offer if remedy is chosen else remedy for remedy in remedies)
+
+
+def _remedy_with_action(remedies: Sequence[Remedy], action: str | None) -> Remedy:
+    """Return the first remedy with this ``action``, or else the first of all. No action counts as ``PROCEDURE``."""
+    matching = [remedy for remedy in remedies if (remedy.action or PROCEDURE) == action]
+    return matching[0] if matching else remedies[0]
 
 
 def _with_refusal(remedy: Remedy, refused_steps: RefusedStep) -> Remedy:
@@ -309,14 +383,18 @@ def _permits_for_all(report: Report, plans: Sequence[WholePlan], planner: Planne
         repaired_ids.update(whole_plan.repaired)
         restarts.extend(whole_plan.restarts)
 
-    unrepaired = [reported for reported in report.roots if reported.id not in repaired_ids]
-    has_blocked_repair = any(_is_default_repair(reported) for reported in unrepaired)
+    has_blocked_repair = _leaves_problems(report, repaired_ids)
     # a restart that is unsafe now, such as during an election, may be allowed in a later round
     has_blocked_restart = any(restart.refusal for restart in restarts)
     may_reveal_more = _may_reveal_more_faults(report, planner.cluster, repaired_ids, permits)
     if has_blocked_repair or has_blocked_restart or may_reveal_more:
         permits.update(planner.later_permits)
     return frozenset(permits)
+
+
+def _leaves_problems(report: Report, repaired_ids: Collection[str]) -> bool:
+    """Tell whether a root finding that `fix` would repair by default is not among the ``repaired_ids``."""
+    return any(_is_default_repair(reported) for reported in report.roots if reported.id not in repaired_ids)
 
 
 def _may_reveal_more_faults(

@@ -226,22 +226,19 @@ class RepairRun:
     ) -> bool:
         """Lock the nodes, and execute a confirmed plan with its restarts. Return true if another round may repair more.
 
-        The steps that need a login to the system account (``whole_plan.waiting``) are left to a later round. After the
-        last step, verify that clients can do all that they could before. ``unchosen`` are the codes of the checks that
-        the user has not selected; their findings cause no restart.
+        After the last step, verify that clients can do all that they could before. ``unchosen`` are the codes of the
+        checks that the user has not selected; their findings cause no restart.
 
-        After a failure, the runner undoes what it safely can (``way_back``). ``PlanFailed`` is raised if it has undone
-        everything, if the round only added the signing key, or if the cluster has changed. Otherwise the failure is
-        only printed, so that the next round can repair what is left.
+        After a failure, the runner undoes what it safely can (``way_back``). ``PlanFailed`` is raised if it has
+        undone everything, if the round only added the signing key, or if the cluster has changed. Otherwise the
+        failure is only printed, so that the next round can repair what is left.
         """
         session = self._session
         progress = self.progress
         key = whole_plan.key
-        # after a restart just for the key, everything is planned again with the evidence of the system account
+        # ``key`` is a new signing key for the system account; ``is_extra`` means that a node restarts just to load it
         is_key_only = key is not None and key.is_extra
-        steps = () if is_key_only else whole_plan.plan.steps
-        ready_steps = tuple(step for step in steps if step.id not in whole_plan.waiting)
-        plan = replace(whole_plan.plan, steps=ready_steps)
+        plan = _ready_repairs(whole_plan, is_key_only=is_key_only)
         ignored = {*unchosen, *session.options.unselected_findings(session.report)}
         restarts = Restarts(session, progress.confirmed_restarts, progress.tried, ignored)
         if key is not None:
@@ -271,18 +268,15 @@ class RepairRun:
     ) -> bool:
         """Tell whether another round should follow the one that has just executed these repairs and restarts.
 
-        None follows if the data of a stream differs after its repair. One always follows a round that has only added
-        the signing key of the system account (``is_key_only``). Otherwise the cluster must have changed, and the doctor
-        must be allowed to restart nodes or be able to ask.
+        No round follows if the data of a stream differs after its repair. One always follows a round that has only
+        added the signing key of the system account (``is_key_only``). Otherwise this round must have made progress,
+        and the doctor must be allowed to restart nodes or be able to ask.
         """
         if any(outcome.differences for outcome in repairs.outcomes):
             return False
         may_continue = self.progress.may_restart or self._session.dialogue.can_ask
-        has_changed = bool(repairs.outcomes or restarts.restarted)
-        # ``foreseen`` are the findings that can be repaired only after this plan. If a liveness probe has restarted the
-        # nodes before the doctor could, the doctor has changed nothing, but these repairs are possible all the same.
-        is_unblocked = bool(whole_plan.foreseen) and restarts.have_become_needless(whole_plan.restarts)
-        return is_key_only or (may_continue and (has_changed or is_unblocked))
+        has_made_progress = _has_made_progress(whole_plan, repairs, restarts)
+        return is_key_only or (may_continue and has_made_progress)
 
     def _steps(self, key: KeyPlan | None, repairs: Repairs, restarts: Restarts) -> Iterator[ChangeStep]:
         """Yield the steps of a round: the signing key for the system account, the repairs, and then the restarts.
@@ -336,8 +330,7 @@ class RepairRun:
         nodes: list[NodeShell | Path] = []
         if edited_nodes(ready.steps):
             nodes += (*access.directories.values(), *access.remote.values())
-        restarts = (restart for restart in whole_plan.restarts if restart.command)
-        if whole_plan.key is not None or any(restart.operation is Operation.RESTART for restart in restarts):
+        if whole_plan.key is not None or _restarts_node(whole_plan):
             shells = session.shells
             nodes += (shells[node.name] for node in session.cluster.nodes if node.is_up and node.name in shells)
         return nodes
@@ -400,3 +393,29 @@ class RepairRun:
         """Tell whether a root finding remains that is at least a warning, or that this repair has tried to remove."""
         attempted_ids = self.progress.attempted_ids
         return any(reported.severity > Severity.INFO or reported.id in attempted_ids for reported in report.roots)
+
+
+def _ready_repairs(whole_plan: WholePlan, *, is_key_only: bool) -> RepairPlan:
+    """Return the repairs that this round can apply. Those that wait for a login to the system account come later.
+
+    A round that restarts a node just to add a signing key (``is_key_only``) applies none, because everything is then
+    planned again with the evidence of the system account.
+    """
+    steps = () if is_key_only else whole_plan.plan.steps
+    return replace(whole_plan.plan, steps=tuple(step for step in steps if step.id not in whole_plan.waiting))
+
+
+def _restarts_node(whole_plan: WholePlan) -> bool:
+    """Tell whether a plan has a command that restarts a node, as opposed to only starting one."""
+    return any(restart.operation is Operation.RESTART for restart in whole_plan.restarts if restart.command)
+
+
+def _has_made_progress(whole_plan: WholePlan, repairs: Repairs, restarts: Restarts) -> bool:
+    """Tell whether a round has repaired or restarted something, or if further repairs have become possible anyway.
+
+    A plan can foresee repairs that are possible only after its restarts. If a liveness probe has restarted the nodes
+    before the doctor could, the doctor has changed nothing, but these repairs are possible all the same.
+    """
+    has_changed = bool(repairs.outcomes or restarts.restarted)
+    is_unblocked = bool(whole_plan.foreseen) and restarts.have_become_needless(whole_plan.restarts)
+    return has_changed or is_unblocked

@@ -136,11 +136,9 @@ def resume_advice(record: JoinRecord) -> str:
 
 
 async def _prepare_undo(context: JoinContext) -> list[NamedLoss]:
-    """Verify that an undo can run, and return its losses. Raises ``UsageError`` or ``InputError``.
+    """Verify that the undo of a join can run, and return the data that it would lose.
 
-    The primary is the node with which the join began. Only an undo that makes it standalone again can lose data. If
-    streams must move back to it, or the join has extended an existing cluster, the nodes with data are read first. That
-    also updates the record's list of mirrors that need no backup.
+    Raises ``UsageError`` if it lacks the credentials that it needs, or ``InputError``.
     """
     record = context.record
     if record.is_unstarted:
@@ -149,24 +147,37 @@ async def _prepare_undo(context: JoinContext) -> list[NamedLoss]:
         return []
     if context.session.request.credentials is None and await _needs_system_account(context):
         raise UsageError("--creds FILE is missing. This undo needs system-account credentials")
+    await _examine_nodes_for_undo(context, record)
+    if not _can_undo_lose_data(record):
+        return []
+    return await losses_of_undo(context)
 
-    # after the ``REVERSIBLE`` phases, other nodes than the primary can have streams
+
+async def _examine_nodes_for_undo(context: JoinContext, record: JoinRecord) -> None:
+    """Read the nodes whose data an undo affects. This also updates the list of mirrors that need no backup.
+
+    Once a join is past its ``REVERSIBLE`` phases, any node can have streams, which must move back to the node with
+    which the join began. Only that move needs a tested NATS version. Any other undo just restores files, and must work
+    even after the join has refused an untested version. If such a join has extended a cluster, its members are read.
+    """
     must_move_streams_back = record.phase not in REVERSIBLE
     has_extended_cluster = record.grows
     if must_move_streams_back:
         await _observe_nodes_with_data(context, context.nodes)
-        # Only moving streams needs a tested NATS version. Any other undo just restores files, and must work even after
-        # the join has refused an untested version.
         await require_tested(context.nodes, context.session.request)
     elif has_extended_cluster:
         await _observe_nodes_with_data(context, [node for node in context.nodes if node.is_member])
 
-    # ``inherits``: the new nodes have taken the names of cluster members that were down
-    was_cluster_before = has_extended_cluster or record.inherits
+
+def _can_undo_lose_data(record: JoinRecord) -> bool:
+    """Tell whether an undo still has to make the node with which the join began standalone, which can lose data.
+
+    It does not if there was a cluster before: the join has extended it (``grows``), or the new nodes have taken the
+    names of members that were down (``inherits``). Nor does it if only the configuration files are left to restore.
+    """
+    was_cluster_before = record.grows or record.inherits
     only_files_remain = record.phase is Phase.WITHDRAWN
-    if was_cluster_before or only_files_remain:
-        return []
-    return await losses_of_undo(context)
+    return not (was_cluster_before or only_files_remain)
 
 
 async def _observe_nodes_with_data(context: JoinContext, nodes: Sequence[PlannedNode]) -> None:

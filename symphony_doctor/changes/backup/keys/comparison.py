@@ -142,14 +142,25 @@ class BucketComparison:
     def _saved_keys(self, archive: Archive) -> list[ComparedKey]:
         """Return the keys or objects in a bucket's archive that match the patterns and have a value, by sequence.
 
-        Two attributes are set on the way. ``chunks`` gets the chunks of all objects, and ``deleted_at`` gets the
-        sequence of the last delete marker of a matching key.
+        A key has no value if its newest message is a delete marker, whose digest is empty. The highest sequence of
+        these markers is stored in ``deleted_at``.
+        """
+        keys = self._read_newest_messages(archive)
+        self.deleted_at = max((key.sequence for key in keys if not key.digest), default=0)
+        with_value = (key for key in keys if key.digest)
+        return sorted(with_value, key=lambda key: key.sequence)
+
+    def _read_newest_messages(self, archive: Archive) -> list[ComparedKey]:
+        """Return the newest message of each key or object in an archive that matches the patterns.
+
+        An object store keeps the content of its objects in separate messages, the chunks. The same pass over the
+        archive adds the sequence and size of each chunk to ``chunks``, under the ID (NUID) of its object.
         """
         bucket = self.bucket
         chunk_prefix = bucket.prefix("C")
         newest_by_subject = dict[str, ComparedKey]()
         now = datetime.now(UTC)
-        # the subjects of an object's chunks do not match the patterns
+        # an object store is read without the filter, because the subjects of chunks do not match the patterns
         messages = archive.messages() if bucket.has_objects else archive.messages(self._matches)
         for message in messages:
             subject = message.name.decode(errors="replace")
@@ -166,10 +177,7 @@ class BucketComparison:
             elif subject.startswith(chunk_prefix):
                 nuid = subject.removeprefix(chunk_prefix)
                 self.chunks.setdefault(nuid, []).append((message.sequence, size))
-        # a delete marker has an empty digest
-        self.deleted_at = max((key.sequence for key in newest_by_subject.values() if not key.digest), default=0)
-        with_value = (key for key in newest_by_subject.values() if key.digest)
-        return sorted(with_value, key=lambda key: key.sequence)
+        return list(newest_by_subject.values())
 
     async def compare(self, client: JetStreamClient, *, with_added: bool = False) -> list[ComparedKey]:
         """Compare the saved keys with the cluster. Keep those that differ in ``keys``, and return them.
@@ -192,25 +200,37 @@ class BucketComparison:
 
 
 async def _compare_key(live: LiveBucket, key: ComparedKey) -> None:
-    """Read a key's value in the cluster, and set its ``state``, ``revision`` and ``live_size``, or its ``error``.
+    """Compare a key's value in the cluster with that in the backup, and store the result in ``key``.
 
-    ``key.digest`` is that of the saved value. An object is ``damaged`` if it is unchanged, but lacks chunks.
+    This sets its ``state``, ``revision`` and ``live_size``, or else its ``error``. ``key.digest`` is the digest of the
+    saved value. An object is ``damaged`` if it is unchanged, but some of its chunks are missing in the cluster.
     """
-    has_invalid_bytes = "\ufffd" in key.subject
-    tokens = key.subject.split(".")
-    has_wildcard = "*" in tokens or ">" in tokens
-    if has_invalid_bytes or has_wildcard:
+    if not _can_look_up(key.subject):
         key.error = "The name has a wildcard or is not UTF-8, so no server can look it up"
         return
     current = await live.last(key.subject)
     live_digest = live.digest(current)
     key.revision = current.seq
     key.live_size = len(current.hdrs) + len(current.data)
-    # an empty digest means that the key has no value
+    has_live_value = bool(live_digest)
     if live_digest == key.digest:
-        is_damaged = bool(live_digest) and await live.lacks_chunks(current.data)
+        is_damaged = has_live_value and await live.lacks_chunks(current.data)
         key.state = "damaged" if is_damaged else "same"
-    elif live_digest:
-        key.state = "changed" if key.digest else "added"
     else:
-        key.state = "expired" if key.is_expired else "deleted"
+        key.state = _kind_of_difference(key, has_live_value=has_live_value)
+
+
+def _can_look_up(subject: str) -> bool:
+    """Tell whether a request can name exactly this subject: it has no wildcard, and no bytes that were not UTF-8."""
+    has_invalid_bytes = "\ufffd" in subject
+    tokens = subject.split(".")
+    has_wildcard = "*" in tokens or ">" in tokens
+    return not (has_invalid_bytes or has_wildcard)
+
+
+def _kind_of_difference(key: ComparedKey, *, has_live_value: bool) -> Literal["changed", "added", "expired", "deleted"]:
+    """Return what has happened to a key whose value in the cluster is not the saved one."""
+    if has_live_value:
+        has_saved_value = bool(key.digest)
+        return "changed" if has_saved_value else "added"
+    return "expired" if key.is_expired else "deleted"

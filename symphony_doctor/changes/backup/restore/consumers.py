@@ -45,42 +45,73 @@ async def restore_consumers(
     """
     if not saved.consumers:
         return [], []
-    # a mirror without saved messages was created empty and still grows, so ``last_seq`` does not limit its consumers
-    is_new_mirror = saved.method == "definition"
-    # a consumer cannot start beyond the end of its stream, so wait until the mirror has copied enough; an interest
-    # stream cannot wait, because it keeps no message without consumers
-    if is_new_mirror and saved.config.get("retention") != "interest":
-        highest_ack_floor = max(consumer.acknowledged for consumer in saved.consumers)
-        await wait_until_filled(client, saved.name, highest_ack_floor)
+    await _wait_for_new_mirror(client, saved)
     assigned_names = await _wait_for_assignments(client, saved, in_archive)
 
     expected = []
     notes = []
     for consumer in saved.consumers:
-        ack_floor = consumer.acknowledged if is_new_mirror else min(consumer.acknowledged, last_seq)
         restored = None
         if consumer.name in assigned_names:
             restored = await _wait_for_consumer(client, saved.name, consumer.name)
-        if restored is not None:
-            can_stay = is_new_mirror or restored.delivered.stream_seq <= last_seq
-            if can_stay:
-                if can_reset:
-                    # otherwise a replica of a consumer in memory would lose the restored position at a restart
-                    await _replicate_position(client, saved, restored)
-                # Only a snapshot is expected to bring a position, and at most the acknowledgement floor: from NATS 2.15
-                # on, a cluster saves only that. ``_START`` is position 0, which every replica has reached.
-                position = ConsumerPosition(ack_floor, consumer.deliveries) if saved.method == "snapshot" else _START
-                expected.append(_expected_consumer(consumer.name, consumer.config, position))
-                continue
-            # the consumer is ahead of its stream, so it is replaced
-            ack_floor = min(restored.ack_floor.stream_seq, last_seq)
-            await client.change(f"$JS.API.CONSUMER.DELETE.{saved.name}.{consumer.name}", object)
 
-        config = await _create_at(client, saved, consumer, ack_floor)
+        if restored is None:
+            config = await _create_at(client, saved, consumer, _ack_floor_within_stream(saved, consumer, last_seq))
+        elif _is_ahead_of_stream(saved, restored, last_seq):
+            await client.change(f"$JS.API.CONSUMER.DELETE.{saved.name}.{consumer.name}", object)
+            config = await _create_at(client, saved, consumer, min(restored.ack_floor.stream_seq, last_seq))
+        else:
+            # the server has restored this consumer at a usable position
+            if can_reset:
+                await _replicate_position(client, saved, restored)
+            position = _position_from_archive(saved, consumer, last_seq)
+            expected.append(_expected_consumer(consumer.name, consumer.config, position))
+            continue
+
         expected.append(_expected_consumer(consumer.name, config, _START))
         if config != consumer.config:
             notes.append(f"consumer {consumer.name} keeps its position through opt_start_seq {config['opt_start_seq']}")
     return expected, notes
+
+
+def _is_new_mirror(saved: SavedStream) -> bool:
+    """Tell whether a stream is a mirror that was saved without messages. It is created empty, and copies them again."""
+    return saved.method == "definition"
+
+
+async def _wait_for_new_mirror(client: JetStreamClient, saved: SavedStream) -> None:
+    """If a stream is a mirror that was created empty, wait until it has copied what its consumers had acknowledged.
+
+    A consumer cannot start beyond the end of its stream. There is no wait for an interest stream, because it keeps no
+    message until it has consumers.
+    """
+    if _is_new_mirror(saved) and saved.config.get("retention") != "interest":
+        highest_ack_floor = max(consumer.acknowledged for consumer in saved.consumers)
+        await wait_until_filled(client, saved.name, highest_ack_floor)
+
+
+def _is_ahead_of_stream(saved: SavedStream, restored: ConsumerInfo, last_seq: int) -> bool:
+    """Tell whether a consumer has delivered sequences that its restored stream will give to new messages.
+
+    That never applies to a new mirror, which is still copying the old messages from its origin.
+    """
+    return not _is_new_mirror(saved) and restored.delivered.stream_seq > last_seq
+
+
+def _ack_floor_within_stream(saved: SavedStream, consumer: SavedConsumer, last_seq: int) -> int:
+    """Return a consumer's saved acknowledgement floor, but at most ``last_seq``, unless a new mirror still grows."""
+    return consumer.acknowledged if _is_new_mirror(saved) else min(consumer.acknowledged, last_seq)
+
+
+def _position_from_archive(saved: SavedStream, consumer: SavedConsumer, last_seq: int) -> ConsumerPosition:
+    """Return the position that each replica must have reached, for a consumer that the server itself has restored.
+
+    Only a snapshot is expected to contain a position. From NATS 2.15 on, a cluster saves only the acknowledgement
+    floor, so no more than that is expected. Without a snapshot, return position 0, which every replica has reached.
+    """
+    if saved.method != "snapshot":
+        return _START
+    return ConsumerPosition(_ack_floor_within_stream(saved, consumer, last_seq), consumer.deliveries)
 
 
 async def _wait_for_assignments(client: JetStreamClient, saved: SavedStream, in_archive: int) -> set[str]:

@@ -398,9 +398,9 @@ def _plan_account(
 ) -> AccountDecision:
     """Decide whether to push the saved JWT of an account. A newer JWT in the cluster is never replaced.
 
-    The saved JWT is pushed only if it is trusted, and the cluster has an older one or none. As an exception, the system
-    account's current JWT is pushed again if a server lacks it. ``is_same_cluster`` means that this is the cluster that
-    was saved, and not new nodes.
+    The saved JWT is pushed only if the cluster's operator has signed it, and the cluster has an older one or none. If
+    the saved JWT is absent or not signed, the account keeps its current JWT; without one, it cannot be restored.
+    ``is_same_cluster`` means that this is the cluster that was saved, and not new nodes.
     """
     cluster = situation.cluster
     saved = situation.jwts.get(key)
@@ -410,8 +410,7 @@ def _plan_account(
             return AccountDecision(key, RestoreAction.REFUSE, "The backup does not contain its JWT")
         return AccountDecision(key, RestoreAction.KEEP)
 
-    # the cluster's JWT is at least as new as the saved one
-    if current is not None and (current.issued_at or 0) >= issued_at(saved):
+    if current is not None and _is_at_least_as_new(current, saved):
         return _plan_up_to_date_account(cluster, key, current, saved)
 
     if not _is_trusted_jwt(saved, key, cluster):
@@ -420,6 +419,10 @@ def _plan_account(
     if current is not None:
         return _plan_outdated_account(situation, key, current, saved)
     return _plan_missing_account(situation, selection, key, saved, is_same_cluster=is_same_cluster)
+
+
+def _is_at_least_as_new(current: Token, saved: Jwt) -> bool:
+    return (current.issued_at or 0) >= issued_at(saved)
 
 
 def _is_trusted_jwt(jwt: Jwt, account: str, cluster: Cluster) -> bool:
@@ -517,23 +520,20 @@ def _plan_stream(situation: RestoreSituation, selection: RestoreSelection, saved
 def _plan_existing_stream(
     situation: RestoreSituation, saved: SavedStream, existing: StreamRecord, *, is_selected_by_name: bool
 ) -> StreamDecision:
-    """Decide whether an existing stream is up to date, is replaced as empty, or needs a confirmation to be replaced.
+    """Decide what to do with a saved stream that exists in the cluster: keep it, replace it, or ask first.
 
-    ``is_selected_by_name`` means that the operator has named the stream with ``--stream``.
+    A stream that has reached the saved last sequence is up to date if it comes from a restore, or if it is the very
+    stream that was saved. Any other stream is replaced, which needs a confirmation unless it is empty.
+
+    ``is_selected_by_name`` means that the operator has named the stream with ``--stream`` in order to replace it. Then
+    neither an emptied stream nor the very stream that was saved counts as up to date.
     """
     has_nothing_to_lose = _is_certainly_empty(existing)
-    was_emptied = has_nothing_to_lose and saved.messages
-    # an interrupted run of this restore has loaded the stream already
-    was_just_restored = saved.key in situation.history.unfinished
-    # with --stream, an emptied stream is replaced even if its last sequence is up to date
-    if is_selected_by_name and was_emptied and not was_just_restored:
+    if is_selected_by_name and has_nothing_to_lose and _has_messages_to_load(situation.history, saved):
         return StreamDecision(saved, RestoreAction.REPLACE_EMPTY, existing)
 
-    has_reached_saved_end = existing.last >= saved.last_seq
-    if has_reached_saved_end:
+    if existing.last >= saved.last_seq:
         was_restored = is_restored(situation.history, existing)
-        # The original is the very stream that was saved, and was not created again since. It counts as up to date,
-        # unless the operator names it with --stream in order to replace it.
         is_unnamed_original = is_original(saved, existing) and not is_selected_by_name
         if was_restored or is_unnamed_original:
             return _plan_up_to_date_stream(situation, saved, existing, was_restored=was_restored)
@@ -541,6 +541,11 @@ def _plan_existing_stream(
     if has_nothing_to_lose:
         return StreamDecision(saved, RestoreAction.REPLACE_EMPTY, existing)
     return StreamDecision(saved, RestoreAction.UNCONFIRMED, existing, _describe_counts(saved, existing))
+
+
+def _has_messages_to_load(history: RestoreHistory, saved: SavedStream) -> bool:
+    """Tell whether a stream was saved with messages, and no interrupted run of this restore has loaded it already."""
+    return bool(saved.messages) and saved.key not in history.unfinished
 
 
 def _is_certainly_empty(stream: StreamRecord) -> bool:
@@ -612,13 +617,20 @@ def _apply_confirmations(
         confirm_with = stream_name if name_counts[stream_name] <= 1 else qualified_name
         accepted_words = (confirm_with, qualified_name, f"{account}/{stream_name}")
         is_confirmed = any(word in typed_words for word in accepted_words)
-        # repeating an interrupted command must not replace a stream for a second time
-        is_already_replaced = (
-            step.action is RestoreAction.KEEP and key in history.unfinished and is_restored(history, step.existing)
-        )
+        is_already_replaced = _was_replaced_by_interrupted_run(history, key, step.action, step.existing)
         action = RestoreAction.REPLACE if is_confirmed and not is_already_replaced else step.action
         updated_steps[key] = replace(step, action=action, confirm_with=confirm_with)
     return updated_steps
+
+
+def _was_replaced_by_interrupted_run(
+    history: RestoreHistory, key: Key, action: RestoreAction, existing: StreamRecord
+) -> bool:
+    """Tell whether an interrupted run of this restore has replaced a stream, which is therefore up to date.
+
+    The operator repeats the interrupted command with the same confirmations. They must not replace the stream again.
+    """
+    return action is RestoreAction.KEEP and key in history.unfinished and is_restored(history, existing)
 
 
 def _count_existing_names(steps: Mapping[Key, StreamDecision]) -> Counter[str]:
@@ -642,23 +654,34 @@ def _plan_recreated_buckets(
 ) -> dict[Key, StreamDecision]:
     """Return new steps for the streams that Symphony has created on new nodes, so that one word confirms them all.
 
-    These are the buckets of Symphony's account, and the users' mirrors of its system buckets. ``is_confirmed`` means
-    that the operator has typed that word, ``RECREATED``. Streams from an earlier restore are not included.
+    These streams exist before the restore begins, and each replacement would otherwise need its own confirmation.
+    ``is_confirmed`` means that the operator has typed that word, ``RECREATED``. Streams from an earlier restore are not
+    included.
     """
-    symphony_accounts = {step.saved.account for step in steps.values() if _is_system_bucket(step.saved)}
+    system_bucket_accounts = _accounts_with_system_buckets(steps)
     new_steps = {}
     for key, step in steps.items():
         existing = step.existing
         # only an existing stream whose replacement has no confirmation yet needs the word
         if existing is None or step.action not in {RestoreAction.UNCONFIRMED, RestoreAction.REPLACE_EMPTY}:
             continue
-        # Symphony's account is the one with the system buckets; if several have them, none counts
-        is_symphony_bucket = symphony_accounts == {step.saved.account} and step.saved.is_bucket
-        is_created_by_symphony = is_symphony_bucket or existing.config.get("mirror", {}).get("name") in SYSTEM_BUCKETS
-        if is_created_by_symphony and not is_restored(history, existing):
+        if _is_created_by_symphony(step.saved, existing, system_bucket_accounts) and not is_restored(history, existing):
             action = RestoreAction.REPLACE if is_confirmed else step.action
             new_steps[key] = replace(step, confirm_with=RECREATED, action=action)
     return new_steps
+
+
+def _accounts_with_system_buckets(steps: Mapping[Key, StreamDecision]) -> set[str]:
+    return {step.saved.account for step in steps.values() if _is_system_bucket(step.saved)}
+
+
+def _is_created_by_symphony(saved: SavedStream, existing: StreamRecord, system_bucket_accounts: set[str]) -> bool:
+    """Tell whether a stream is a bucket of Symphony's account, or a user's mirror of one of its system buckets.
+
+    Symphony's account is recognised by its system buckets. If several accounts have such buckets, none of them counts.
+    """
+    is_symphony_bucket = system_bucket_accounts == {saved.account} and saved.is_bucket
+    return is_symphony_bucket or existing.config.get("mirror", {}).get("name") in SYSTEM_BUCKETS
 
 
 def check_feasibility(
@@ -670,8 +693,9 @@ def check_feasibility(
 ) -> dict[Key, StreamDecision]:
     """Return the steps with a refusal for each stream that cannot be restored, and a replica count for the others.
 
-    ``future_cluster`` has the JWTs that the plan pushes. ``version`` is that of the oldest server. A stream's own
-    reason for a refusal precedes that of its account. A stream that is kept is never refused.
+    ``future_cluster`` is the cluster as it will be once the plan has pushed its JWTs. ``version`` is that of the oldest
+    server. If both a stream's archive and its account are a reason to refuse, the archive's reason is given. A stream
+    that is kept is never refused. The limits are checked last, so that refused streams use up no room.
     """
     account_refusals = {account.key: _account_refusal(situation, account, future_cluster) for account in accounts}
     checked_steps = dict(steps)
@@ -680,15 +704,21 @@ def check_feasibility(
         reason = _archive_refusal(step.saved, version) or account_refusal
         if reason and step.action is not RestoreAction.KEEP:
             checked_steps[key] = replace(step, action=RestoreAction.REFUSE, reason=reason)
+    return _with_replica_counts(checked_steps, future_cluster)
 
-    to_restore = [step.saved for step in checked_steps.values() if step.action.changes]
-    # a stream that does not fit the limits of the servers and of its account gets 0 replicas
-    fits = fit_streams(Room.of_cluster(future_cluster), to_restore)
-    for key, fit in fits.items():
-        step = checked_steps[key]
+
+def _with_replica_counts(steps: Mapping[Key, StreamDecision], cluster: Cluster) -> dict[Key, StreamDecision]:
+    """Return the steps with the number of replicas for which the limits of the servers and accounts leave room.
+
+    Only the streams that will be written need room. A stream of which no replica fits is refused.
+    """
+    to_restore = [step.saved for step in steps.values() if step.action.changes]
+    fitted_steps = dict(steps)
+    for key, fit in fit_streams(Room.of_cluster(cluster), to_restore).items():
+        step = steps[key]
         action = step.action if fit.replicas else RestoreAction.REFUSE
-        checked_steps[key] = replace(step, action=action, replicas=fit.replicas, reason=fit.reason)
-    return checked_steps
+        fitted_steps[key] = replace(step, action=action, replicas=fit.replicas, reason=fit.reason)
+    return fitted_steps
 
 
 def _archive_refusal(saved: SavedStream, version: str) -> str:

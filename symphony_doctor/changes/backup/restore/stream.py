@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
-from typing import BinaryIO, Final
+from typing import Any, BinaryIO, Final
 
 import msgspec
 from msgspec import Struct
@@ -179,19 +179,26 @@ class Loader(Struct, frozen=True):
         for count in distinct_counts:
             config = {**closed_config, "num_replicas": count}
             yield UploadOptions(config)
+            yield from self._options_that_reserve_less(saved, config)
 
-            # 0 unless the archive is a tar file, as from a server before NATS 2.15
-            tar_size = self.unpacked_size(saved)
-            max_bytes = config.get("max_bytes", -1)
-            if not tar_size:
-                if saved.archive and not self.replays(saved):
-                    # the server reserves the size that an archive of NATS 2.15 announces, so try announcing none
-                    yield UploadOptions(config, is_unsized=True)
-            elif max_bytes > 0:
-                # the server reserves both max_bytes and the size of the files, so try without a limit, and a lower one
-                yield UploadOptions({**config, "max_bytes": -1})
-                if tar_size < max_bytes:
-                    yield UploadOptions({**config, "max_bytes": tar_size})
+    def _options_that_reserve_less(self, saved: SavedStream, config: dict[str, Any]) -> Iterator[UploadOptions]:
+        """Yield the variants of a stream's ``config`` for whose upload the server reserves less storage.
+
+        Before NATS 2.15, an archive is a tar file, and the server reserves both its unpacked size and the stream's
+        max_bytes. So the variants have no max_bytes, or a lower one. For a later archive, the server reserves the size
+        that the upload announces, so the variant announces none.
+        """
+        tar_size = self.unpacked_size(saved)
+        is_tar_file = bool(tar_size)
+        if not is_tar_file:
+            if saved.archive and not self.replays(saved):
+                yield UploadOptions(config, is_unsized=True)
+            return
+        max_bytes = config.get("max_bytes", -1)
+        if max_bytes > 0:
+            yield UploadOptions({**config, "max_bytes": -1})
+            if tar_size < max_bytes:
+                yield UploadOptions({**config, "max_bytes": tar_size})
 
     def replays(self, saved: SavedStream) -> bool:
         """Tell whether the messages are published again, because the server cannot read their archive."""

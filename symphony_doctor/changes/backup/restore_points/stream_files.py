@@ -51,14 +51,7 @@ class ReplicaFiles:
         if self.config.get("name") != self.name:
             raise ValueError("meta.inf belongs to another stream")
 
-        self.consumers: dict[str, SavedConsumer] = {}
-        consumer_names = [match[1] for match in map(_CONSUMER.fullmatch, files) if match]
-        for consumer_name in consumer_names:
-            consumer = self._read_consumer(consumer_name)
-            # a consumer without a durable name counts too if it acknowledges messages and has a long inactive_threshold
-            is_long_lived = not consumer.config.get("durable_name") and has_durable_position(consumer.config)
-            if is_durable(consumer.config) or is_long_lived:
-                self.consumers[consumer.name] = consumer
+        self.consumers = self._read_long_lived_consumers()
 
         self.sequences = array("Q")
         """the sequences of the messages that are not deleted, in rising order"""
@@ -87,14 +80,11 @@ class ReplicaFiles:
         """Tell whether nothing is lost if this copy of a stream is restored instead of the ``other`` one.
 
         Each message of the other copy must be here with the same content. If both are replicas of one replicated
-        stream, a message may also be absent because this replica is further: a newer value has overwritten it, or a
-        deletion, an acknowledgement or a limit has removed it.
+        stream, a message may also be absent because this replica is ahead of the other: a newer value has overwritten
+        the message, or a deletion, an acknowledgement or a limit has removed it.
         """
         are_replicas = min(self.config.get("num_replicas", 1), other.config.get("num_replicas", 1)) > 1
-        can_overwrite = self.config.get("max_msgs_per_subject", 0) > 0 or self.config.get("allow_rollup_hdrs")
-        last_sequence_by_subject = {}
-        if can_overwrite:
-            last_sequence_by_subject = dict(zip(self._subject_digests, self.sequences, strict=True))
+        overwriting_sequences = self._overwriting_sequences()
         other_messages = zip(other.sequences, other._record_digests, other._subject_digests, strict=True)
         for sequence, record_digest, subject_digest in other_messages:
             position = bisect_left(self.sequences, sequence)
@@ -102,11 +92,20 @@ class ReplicaFiles:
             if is_present:
                 is_covered = self._record_digests[position] == record_digest
             else:
-                is_overwritten = last_sequence_by_subject.get(subject_digest, 0) > sequence
+                is_overwritten = overwriting_sequences.get(subject_digest, 0) > sequence
                 is_covered = are_replicas and (is_overwritten or self._has_removed(sequence))
             if not is_covered:
                 return False
         return True
+
+    def _overwriting_sequences(self) -> dict[int, int]:
+        """Return the sequence of each subject's newest message, by subject digest, if it can replace older messages.
+
+        That takes a limit of messages per subject, as in a bucket, or rollups. For any other stream, the result is
+        empty.
+        """
+        can_overwrite = self.config.get("max_msgs_per_subject", 0) > 0 or self.config.get("allow_rollup_hdrs")
+        return dict(zip(self._subject_digests, self.sequences, strict=True)) if can_overwrite else {}
 
     def _has_removed(self, sequence: int) -> bool:
         """Tell whether a deletion, an acknowledgement or a limit explains the absence of a message."""
@@ -131,6 +130,21 @@ class ReplicaFiles:
         if state := self._unsealed(folder, "o.dat", f"{self.name}.{name}"):
             yield f"{folder}o.dat", state
 
+    def _read_long_lived_consumers(self) -> dict[str, SavedConsumer]:
+        """Read the consumers whose position is worth restoring, by name.
+
+        These are the durable ones. A consumer without a durable name counts too if it acknowledges messages and has a
+        long inactive_threshold.
+        """
+        consumers = {}
+        names = [match[1] for match in map(_CONSUMER.fullmatch, self._files) if match]
+        for name in names:
+            consumer = self._read_consumer(name)
+            is_long_lived = not consumer.config.get("durable_name") and has_durable_position(consumer.config)
+            if is_durable(consumer.config) or is_long_lived:
+                consumers[consumer.name] = consumer
+        return consumers
+
     def _read_consumer(self, name: str) -> SavedConsumer:
         """Read a consumer's configuration and position. Raises ``ValueError`` if its files are damaged."""
         files = dict(self.consumer_files(name))
@@ -146,30 +160,43 @@ class ReplicaFiles:
     def _read_messages(self) -> None:
         """Read all blocks, and record the stream's last sequence and each message that is not deleted.
 
-        A message is deleted if the index says so, or if a block has a tombstone for it. A tombstone follows its
-        message, so the blocks are read backwards. Raises ``ValueError`` if a block is damaged.
+        A server deletes a message by writing a tombstone for it, into the same block or a later one. The blocks are
+        read backwards, so that each tombstone is known before its message. Raises ``ValueError`` if a block is
+        damaged.
         """
         index = block_index.parse(self._index())
         self.last_sequence = index.last if index else 0
         for number in reversed(self._block_numbers):
-            block = MessageBlock(self._block(number), self.name, number, None)
-            # a server that is killed can leave half a record in its last block, which it has not acknowledged
-            is_last_block = number == self._block_numbers[-1]
-            harmless_damage = {DamageKind.CUT_OFF} if is_last_block else set()
-            if any(damage.kind not in harmless_damage for damage in block.damage):
-                raise ValueError(f"msgs/{number}.blk is damaged")
+            block = self._intact_block(number)
             self._tombstones.update(block.deleted)
             # deleted messages have used up their sequences too
             last_in_block = max((*block.sequences[-1:], *block.deleted), default=0)
             self.last_sequence = max(self.last_sequence, last_in_block)
-            for position in reversed(range(len(block.sequences))):
-                sequence = block.sequences[position]
-                is_deleted = sequence in self._tombstones or (index and index.is_deleted(sequence))
-                if not is_deleted:
-                    self._note_message(block, position)
+            self._note_undeleted_messages(block, index)
         # the messages were recorded from the last to the first
         for values in (self.sequences, self._record_digests, self._subject_digests):
             values.reverse()
+
+    def _intact_block(self, number: int) -> MessageBlock:
+        """Parse a message block. Raises ``ValueError`` if it is damaged.
+
+        The stream's last block may be cut off: a server that is killed can leave half a record there, and it has not
+        acknowledged that message.
+        """
+        block = MessageBlock(self._block(number), self.name, number, None)
+        is_last_block = number == self._block_numbers[-1]
+        harmless_damage = {DamageKind.CUT_OFF} if is_last_block else set()
+        if any(damage.kind not in harmless_damage for damage in block.damage):
+            raise ValueError(f"msgs/{number}.blk is damaged")
+        return block
+
+    def _note_undeleted_messages(self, block: MessageBlock, index: block_index.BlockIndex | None) -> None:
+        """Record a block's messages from last to first, except those that a tombstone or the ``index`` deletes."""
+        for position in reversed(range(len(block.sequences))):
+            sequence = block.sequences[position]
+            is_deleted = sequence in self._tombstones or (index and index.is_deleted(sequence))
+            if not is_deleted:
+                self._note_message(block, position)
 
     def _note_message(self, block: MessageBlock, position: int) -> None:
         """Record a message of a block. The calls must go from the last message of the stream to the first."""

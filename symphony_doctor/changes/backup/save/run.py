@@ -6,11 +6,11 @@ import asyncio
 import shutil
 import time
 from collections import Counter, defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import nullcontext, suppress
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from msgspec.structs import replace
 
@@ -269,33 +269,26 @@ class StreamSaver:
     ) -> dict[str, str]:
         """Make one attempt to save the streams that an account has in a ``phase``, ``at_once`` at a time.
 
-        The streams are listed anew, and one that the plan lacks belongs to the account's first phase. They are saved
-        by rising depth, which puts a mirror before its origin. ``done`` has the names of the streams that need no
-        further attempt, and is extended. Return the reason of each failure, by the name of the stream.
+        A mirror must be saved before its origin: if it were ahead of the restored origin, it would skip new messages.
+        So a backup runs in numbered phases, which give that order across accounts, and in batches within an account.
+
+        ``done`` has the names of the streams that need no further attempt, and is extended. Return the reason of each
+        failure, by the name of the stream.
         """
         planned = self._plan.accounts[account]
         names = await client.stream_names(ELECTION_SECONDS)
         # names that differ only in case need distinct folders, because some file systems ignore case
         spelling_counts = Counter(name.lower() for name in names)
-        first_phase = min((stream.phase for stream in planned.values()), default=0)
-        unplanned = PlannedStream(phase=first_phase)
-        names_by_depth = defaultdict(list)
-        for name in names:
-            stream = planned.get(name, unplanned)
-            is_skipped = name in done or (account, name) in self._plan.excluded
-            if stream.phase == phase and not is_skipped:
-                names_by_depth[stream.depth].append(name)
+        pending_names = self._pending_names(account, names, done)
         failures = {}
 
         async def save(name: str) -> None:
-            """Save a stream when a slot is free. One that was deleted meanwhile counts as done."""
+            """Save a stream, and note it as done or failed. One that was deleted meanwhile counts as done."""
             folder = safe_name(name, is_ambiguous=spelling_counts[name.lower()] > 1)
-            size = planned.get(name, unplanned).size
+            size = planned.get(name, PlannedStream()).size
             relative = f"accounts/{safe_name(account)}/streams/{folder}"
-            large_slot = self._large_slots if size > _LARGE_STREAM_BYTES else nullcontext()
             try:
-                async with large_slot, self._slots:
-                    await self._save_stream(client, account, name, relative, size)
+                await self._save_in_free_slot(client, account, name, relative, size)
             except RequestFailed as error:
                 if error.code != Code.NO_STREAM:
                     failures[name] = self._failure_reason(error)
@@ -303,12 +296,24 @@ class StreamSaver:
             done.add(name)
             self._progress.end((account, name), size)
 
-        for depth in sorted(names_by_depth):
-            await for_each(save, names_by_depth[depth], at_once)
-            # an origin must be saved after its mirrors, so stop here if a failed stream will be tried again
+        for batch in _batches_of_phase(planned, pending_names, phase):
+            await for_each(save, batch, at_once)
+            # a failed stream may be a mirror of one in a later batch, which must then wait for the next attempt
             if failures and not is_last_attempt:
                 break
         return failures
+
+    def _pending_names(self, account: str, names: Iterable[str], done: set[str]) -> list[str]:
+        """Return the ``names`` of an account's streams, without those that are ``done`` or that the plan excludes."""
+        return [name for name in names if name not in done and (account, name) not in self._plan.excluded]
+
+    async def _save_in_free_slot(
+        self, client: JetStreamClient, account: str, name: str, relative: str, size: int
+    ) -> None:
+        """Wait until few enough streams are being saved, then save this one. Large streams have a lower limit."""
+        large_slot = self._large_slots if size > _LARGE_STREAM_BYTES else nullcontext()
+        async with large_slot, self._slots:
+            await self._save_stream(client, account, name, relative, size)
 
     def _failure_reason(self, error: RequestFailed) -> str:
         """Return the reason of an error, followed by the nodes that are down, if any."""
@@ -318,8 +323,9 @@ class StreamSaver:
     async def _save_stream(self, client: JetStreamClient, account: str, name: str, relative: str, size: int) -> None:
         """Save or link a stream to the directory ``relative``, and add it to ``saved``. ``size`` is its planned bytes.
 
-        The trial stream of a restore is skipped, and of a mirror in memory only the configuration is saved. Raises
-        ``RequestFailed``, also if the stream is saved but lacks keys or consumers.
+        Three kinds of stream get no files: a mirror in memory that is offline, the temporary stream with which a
+        restore tests a backup, and a running mirror in memory, of which only the configuration is saved. Raises
+        ``RequestFailed``. An incomplete copy raises it too, but stays in the backup.
         """
         key = (account, name)
 
@@ -337,10 +343,7 @@ class StreamSaver:
         if is_trial(config):
             self.trials.append(name)
             return
-        # An unfinished restore or join has replaced the stream's subjects by the doctor's private ones, to keep clients
-        # from writing. Its configuration is therefore not the real one.
-        if restoring(config) or has_own_subjects(config):
-            raise RequestFailed("an unfinished restore or join has closed it. Run that command again")
+        _require_open(config)
         if config.get("mirror") and config.get("storage") == "memory":
             self.saved[key] = manifest_entry_of(account, live)
             return
@@ -350,31 +353,32 @@ class StreamSaver:
             saved = await save_stream(client, account, name, self._folder.path, relative, live, advance)
         self._folder.note(saved)
         self.saved[key] = saved
-        # ``gap`` describes the keys or messages that the saved copy lacks
-        if saved.gap:
-            raise RequestFailed(saved.gap)
-        if live.unanswered:
-            raise RequestFailed(
-                f"its messages are saved, but consumers do not respond: {first_few(live.unanswered, 3)}"
-            )
+        _require_complete(saved, live)
 
     async def _read_live_stream(self, client: JetStreamClient, account: str, name: str) -> LiveStream | None:
-        """Query a stream and its consumers; ``None`` for an offline mirror in memory. Raises ``RequestFailed``.
+        """Query a stream and its consumers. Raises ``RequestFailed``.
 
-        ``unanswered`` of the result names the consumers that did not respond, which makes the stream's backup fail. If
-        the doctor has read the stream's assignment from the meta group's log, only the consumers in that assignment are
-        named.
+        A stream without a leader gets time for an election, unless it may be a mirror in memory on a node that is down.
+        Such a mirror has no messages to save, so if it does not respond, the result is ``None`` and not a failure.
         """
         may_be_offline_mirror = self._may_be_offline_mirror(account, name)
         wait_seconds = 0 if may_be_offline_mirror else ELECTION_SECONDS
         try:
             live = await read_stream(client, name, wait_seconds)
         except RequestFailed as error:
-            # a deleted stream or a lost connection is another failure than an offline mirror
+            # a deleted stream or a lost connection does not show that the mirror is offline
             is_offline_mirror = may_be_offline_mirror and error.code != Code.NO_STREAM and not client.was_lost
             if is_offline_mirror:
                 return None
             raise
+        return self._without_unassigned_failures(account, name, live)
+
+    def _without_unassigned_failures(self, account: str, name: str, live: LiveStream) -> LiveStream:
+        """Remove from ``live.unanswered`` the consumers that the meta group's log does not assign to the stream.
+
+        Each consumer in that list makes the stream's backup fail. If the doctor has not read the stream's assignment,
+        the list stays as it is.
+        """
         assignment = self._plan.assigned.get((account, name))
         if assignment is None:
             return live
@@ -463,3 +467,36 @@ class StreamSaver:
                 raise NoSpaceError(
                     f"the disk of {self._folder.path.parent} is almost full. Free some space, and run the command again"
                 )
+
+
+def _batches_of_phase(planned: Mapping[str, PlannedStream], names: Iterable[str], phase: int) -> list[list[str]]:
+    """Return the stream ``names`` that an account saves in one ``phase`` of a backup, in batches by rising depth.
+
+    An origin has a greater depth than its mirrors, so it comes in a later batch. A stream that is not among the
+    account's ``planned`` ones is saved in the account's first phase.
+    """
+    first_phase = min((stream.phase for stream in planned.values()), default=0)
+    unplanned = PlannedStream(phase=first_phase)
+    names_by_depth = defaultdict(list)
+    for name in names:
+        stream = planned.get(name, unplanned)
+        if stream.phase == phase:
+            names_by_depth[stream.depth].append(name)
+    return [names_by_depth[depth] for depth in sorted(names_by_depth)]
+
+
+def _require_open(config: Mapping[str, Any]) -> None:
+    """Raise ``RequestFailed`` if an unfinished restore or join has closed a stream to its clients.
+
+    These commands replace the stream's subjects by private ones, so its ``config`` is not the one to save.
+    """
+    if restoring(config) or has_own_subjects(config):
+        raise RequestFailed("an unfinished restore or join has closed it. Run that command again")
+
+
+def _require_complete(saved: SavedStream, live: LiveStream) -> None:
+    """Raise ``RequestFailed`` if a saved stream lacks keys or messages (its ``gap``), or consumers did not respond."""
+    if saved.gap:
+        raise RequestFailed(saved.gap)
+    if live.unanswered:
+        raise RequestFailed(f"its messages are saved, but consumers do not respond: {first_few(live.unanswered, 3)}")

@@ -331,17 +331,27 @@ def _refuse_if_recoverable(
     unknown = sorted(declared_lost - set(absent))
     if unknown:
         return Refusal(f"--lost {', '.join(unknown)}: no node of that name is down. Correct the option")
+    return _refuse_if_startable(cluster) or _refuse_unless_declared_lost(absent, declared_lost)
+
+
+def _refuse_if_startable(cluster: Cluster) -> Refusal | None:
+    """Refuse a forced quorum if a node that does not run still has its files, because it could be started instead."""
     startable = sorted(node.name for node in cluster.nodes if not node.is_up and _has_readable_files(node))
-    if startable:
-        verb = "has" if len(startable) == 1 else "have"
-        return Refusal(f"{', '.join(startable)} still {verb} files. Start it, because a majority could still come back")
+    if not startable:
+        return None
+    verb = "has" if len(startable) == 1 else "have"
+    return Refusal(f"{', '.join(startable)} still {verb} files. Start it, because a majority could still come back")
+
+
+def _refuse_unless_declared_lost(absent: list[str], declared_lost: frozenset[str]) -> Refusal | None:
+    """Refuse a forced quorum unless the operator has declared with ``--lost`` that no ``absent`` peer will return."""
     missing_options = [f"--lost {name}" for name in absent if name not in declared_lost]
-    if missing_options:
-        return Refusal(
-            f"a majority could still come back. Start {', '.join(absent)}. If a node and its storage are permanently "
-            f"lost, use {' '.join(missing_options)}"
-        )
-    return None
+    if not missing_options:
+        return None
+    return Refusal(
+        f"a majority could still come back. Start {', '.join(absent)}. If a node and its storage are permanently "
+        f"lost, use {' '.join(missing_options)}"
+    )
 
 
 def _has_readable_files(node: Node) -> bool:
