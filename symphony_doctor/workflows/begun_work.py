@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.changes.session.session import ChangeSession
 from symphony_doctor.changes.session.unfinished_work import PlannedWork, WorkFile, identity_of
+from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.plan import Permit
 from symphony_doctor.safety.recovery import server_id, still_runs
 from symphony_doctor.workflows.fix.planner import WholePlan
@@ -127,19 +128,33 @@ def _controlled_nodes(whole_plan: WholePlan) -> set[str]:
 def _remaining_after_fix(work: PlannedWork, session: ChangeSession, codes: Collection[str]) -> PlannedWork | None:
     """Return the part of abandoned ``work`` that remains after `fix` has finished for the checks with ``codes``.
 
+    What remains are the servers that have not restarted, the nodes that are not up, and the findings of other checks.
     Return ``None`` if nothing remains. The work of another command or cluster stays as it is.
     """
     cluster = session.cluster
     if work.command != "fix" or work.identity != identity_of(cluster):
         return work
-    # ``work.servers`` has, by node, the id of the server that had to be restarted
-    not_restarted = {name: old_id for name, old_id in work.servers.items() if still_runs(cluster, name, old_id)}
-    not_up = tuple(node.name for node in cluster.nodes if node.name in work.nodes and not node.is_up)
-    # the id of a finding begins with the code of its check
-    other_findings = tuple(finding_id for finding_id in work.findings if finding_id.partition("-")[0] not in codes)
+    not_restarted = _servers_not_restarted(work, cluster)
+    not_up = _nodes_not_up(work, cluster)
+    other_findings = _findings_of_other_checks(work, codes)
     if not (not_restarted or not_up or other_findings):
         return None
     return replace(work, servers=not_restarted, nodes=not_up, findings=other_findings)
+
+
+def _servers_not_restarted(work: PlannedWork, cluster: Cluster) -> dict[str, str]:
+    """Return, by node, the ID of each server that the ``work`` had to restart and that still runs."""
+    return {name: old_id for name, old_id in work.servers.items() if still_runs(cluster, name, old_id)}
+
+
+def _nodes_not_up(work: PlannedWork, cluster: Cluster) -> tuple[str, ...]:
+    """Return the nodes of the ``work`` that are not known to be up."""
+    return tuple(node.name for node in cluster.nodes if node.name in work.nodes and not node.is_up)
+
+
+def _findings_of_other_checks(work: PlannedWork, codes: Collection[str]) -> tuple[str, ...]:
+    """Return the finding IDs of the ``work`` that do not begin with one of the check ``codes``."""
+    return tuple(finding_id for finding_id in work.findings if finding_id.partition("-")[0] not in codes)
 
 
 def _repeatable_arguments(session: ChangeSession) -> tuple[str, ...]:

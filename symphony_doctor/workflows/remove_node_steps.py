@@ -21,7 +21,7 @@ from symphony_doctor.changes.session.runner.checklist import Checklist
 from symphony_doctor.changes.session.runner.node_steps import RestartNode
 from symphony_doctor.changes.session.runner.runner import PlanFailed, Runner
 from symphony_doctor.changes.session.runner.step import ChangeStep, ChecklistLine, RollbackLine, Setback
-from symphony_doctor.changes.session.session import ConfirmedChange
+from symphony_doctor.changes.session.session import ChangeSession, ConfirmedChange
 from symphony_doctor.common.polling import poll
 from symphony_doctor.model.action import Action, ActionStep, Refusal, RepairFailed, RepairRefused
 from symphony_doctor.model.cluster import Cluster
@@ -89,11 +89,7 @@ async def remove_for_fix(change: ConfirmedChange, name: str) -> str:
     session = change.session
     state = RemovalState(name, session)
     removal = await state.replan()
-    if removal.is_up or state.is_pod_wanted:
-        raise RepairRefused(f"{name} has started since the plan")
-    if state.has_unaccepted_loss:
-        risks = [copy.words for copy in removal.lost] or removal.doubts
-        raise RepairRefused(f"the removal could lose data: {first_few(risks, 3)}. Scale back first")
+    _require_pod_removable(state, removal, name)
     steps = (RecordStreams(state), RemovePeer(state), CompleteReplicas(state))
     runner = Runner(session, Checklist(session.dialogue, is_shown=False), state.record)
     # write the steps to the journal, so that `remove-node` can continue them after a failure
@@ -106,6 +102,15 @@ async def remove_for_fix(change: ConfirmedChange, name: str) -> str:
     compared = sum(len(record.streams) for record in state.stream_records)
     outcome = f"{plural(compared, 'stream')} compared: no difference"
     return f"{outcome}. The routes to {removal.names} must still be removed" if removal.routes else outcome
+
+
+def _require_pod_removable(state: RemovalState, removal: RemovalPlan, name: str) -> None:
+    """Raise ``RepairRefused`` if a dropped pod runs again or is about to, or if its removal could lose data."""
+    if removal.is_up or state.is_pod_wanted:
+        raise RepairRefused(f"{name} has started since the plan")
+    if state.has_unaccepted_loss:
+        risks = [copy.words for copy in removal.lost] or removal.doubts
+        raise RepairRefused(f"the removal could lose data: {first_few(risks, 3)}. Scale back first")
 
 
 def _object_with_routes(cluster: Cluster) -> str:
@@ -177,15 +182,18 @@ class RecordStreams(_RemovalStep):
             return  # the earlier records serve, and show no consumer at risk
         # old records lack newer consumers, so only fresh ones show whether these have a durable name
         present_records = await state.streams.record()
-        at_risk = deleted_consumers(session.cluster, removal, present_records)
-        if at_risk and self.where not in session.options.confirmed:
-            raise RepairRefused(
-                f"These consumers have no durable name, so the removal can delete them: {first_few(at_risk, 3)}.\n"
-                f"Upgrade to nats-server 2.15 first, or accept the loss with {confirmation(self.where)}"
-            )
+        self._require_confirmed_deletion(deleted_consumers(session.cluster, removal, present_records), session)
         # keep the records of an earlier call: later comparisons need the state from before the removal began
         if not state.stream_records:
             state.store_stream_records(present_records)
+
+    def _require_confirmed_deletion(self, consumers: Sequence[str], session: ChangeSession) -> None:
+        """Raise ``RepairRefused`` if the removal can delete some ``consumers``, and the user has not accepted that."""
+        if consumers and self.where not in session.options.confirmed:
+            raise RepairRefused(
+                f"These consumers have no durable name, so the removal can delete them: {first_few(consumers, 3)}.\n"
+                f"Upgrade to nats-server 2.15 first, or accept the loss with {confirmation(self.where)}"
+            )
 
 
 class MoveData(_RemovalStep):
@@ -320,16 +328,8 @@ class RemovePeer(_RemovalStep):
         """
         state = self._state
         removal = state.removal
-        name = removal.node
         node = find_node(change.session.cluster, self.where, state.addresses)
-        if state.is_pod_wanted:
-            raise RepairRefused(f"The StatefulSet was scaled up since the plan, so {name} starts again")
-        if state.has_unaccepted_loss:
-            # withdraw the journal's note that the other nodes have all data, and make the error ask for a start
-            state.note(f"{name} must start again", is_emptied=False)
-            state.is_start_needed = True
-            lost_data = first_few([copy.words for copy in removal.lost], 3) or "some data"
-            raise RepairRefused(f"Only {name} may have {lost_data}")
+        self._require_still_removable(removal)
         if removal.is_peer:
             # interest streams and consumers need protection before they get new, empty replicas
             await state.streams.protect()
@@ -347,6 +347,22 @@ class RemovePeer(_RemovalStep):
         removed_directories = {node.directory} if node is not None else set()
         await state.exclude_directories(removed_directories)
         await state.replan(until=lambda plan: not plan.is_peer)
+
+    def _require_still_removable(self, removal: RemovalPlan) -> None:
+        """Raise ``RepairRefused`` if a StatefulSet would start the node again, or if only the node may have data.
+
+        A loss that the operator has accepted does not count. For any other loss, the node must start again.
+        """
+        state = self._state
+        name = removal.node
+        if state.is_pod_wanted:
+            raise RepairRefused(f"The StatefulSet was scaled up since the plan, so {name} starts again")
+        if state.has_unaccepted_loss:
+            # withdraw the journal's note that the other nodes have all data, and make the error ask for a start
+            state.note(f"{name} must start again", is_emptied=False)
+            state.is_start_needed = True
+            lost_data = first_few([copy.words for copy in removal.lost], 3) or "some data"
+            raise RepairRefused(f"Only {name} may have {lost_data}")
 
     async def _remove_peers(self, change: ConfirmedChange, removal: RemovalPlan) -> None:
         """Remove the peers of a plan from the meta group, one after the other."""

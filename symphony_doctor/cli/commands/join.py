@@ -166,31 +166,45 @@ class _SystemAccess(Struct, frozen=True):
     def prepare(self, mode: Mode, hosts: dict[str, str], *, is_replacement: bool) -> None:
         """Let the session read the servers as a user of the system account, if there is one and the mode needs it.
 
-        Without such a user, the system account needs a signing key. A join adds it now; a replacement leaves that to
-        the new node; a dry run only checks that it could be added. Raises ``UsageError`` if it cannot.
+        Without such a user, the system account needs a signing key. A replacement leaves that key to the new node if
+        the doctor may use the nodes' seeds. Raises ``UsageError`` if the key is needed and cannot be added.
 
         ``hosts`` are the values of ``--address``, by node. ``is_replacement`` is true for ``join --replace``.
         """
-        from symphony_doctor.workflows.join.run import Mode
-        from symphony_doctor.workflows.join.survey import require_key_plan
-
         users = self._available_users()
-        lacks_key = self._lacks_signing_key(users)
-        is_dry_run_of_running_nodes = mode is Mode.DRY_RUN and self.nodes.is_up
-        if lacks_key:
+        if self._lacks_signing_key(users):
             if is_replacement and self.request.uses_seeds:
                 # the new node starts anyway, and brings the key. Until then, read without a system user
                 self.session.read_from(replace(self.request, tls=self.nodes.tls))
                 return
-            if mode is Mode.JOIN or (mode is Mode.DRY_RUN and is_replacement):
-                users = [self._user_of_new_key(hosts)]
-            elif is_dry_run_of_running_nodes and self.request.uses_seeds:
-                # changes nothing; it only raises if the key could not be added
-                run_interruptible(require_key_plan(self.nodes.shells[0], self.session))
-        # without --creds, no server is contacted for --config-only, or for a dry run of nodes that are down
-        needs_servers = bool(self.named_users) or mode in {Mode.JOIN, Mode.UNDO} or is_dry_run_of_running_nodes
-        if users and needs_servers:
+            users = self._add_or_check_key(mode, hosts, is_replacement=is_replacement) or users
+        if users and self._needs_servers(mode):
             self._read_as(users[0])
+
+    def _add_or_check_key(self, mode: Mode, hosts: dict[str, str], *, is_replacement: bool) -> list[Credentials]:
+        """Get a signing key for the system account if the mode needs one. Return its user in a list, or else [].
+
+        A join asks for the key, and so does the dry run of a replacement. Any other dry run of running nodes only
+        checks that the key could be added. Raises ``UsageError`` if it cannot.
+        """
+        from symphony_doctor.workflows.join.run import Mode
+        from symphony_doctor.workflows.join.survey import require_key_plan
+
+        if mode is Mode.JOIN or (mode is Mode.DRY_RUN and is_replacement):
+            return [self._user_of_new_key(hosts)]
+        if mode is Mode.DRY_RUN and self.nodes.is_up and self.request.uses_seeds:
+            run_interruptible(require_key_plan(self.nodes.shells[0], self.session))
+        return []
+
+    def _needs_servers(self, mode: Mode) -> bool:
+        """Tell whether the servers are contacted in this mode.
+
+        They are not for ``--config-only``, or for a dry run of nodes that are down, unless the user names credentials.
+        """
+        from symphony_doctor.workflows.join.run import Mode
+
+        is_dry_run_of_running_nodes = mode is Mode.DRY_RUN and self.nodes.is_up
+        return bool(self.named_users) or mode in {Mode.JOIN, Mode.UNDO} or is_dry_run_of_running_nodes
 
     def _lacks_signing_key(self, users: list[Credentials]) -> bool:
         """Tell whether the system account needs a signing key, because none of the available ``users`` counts.

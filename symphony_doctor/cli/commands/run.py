@@ -348,6 +348,15 @@ def _check_options(
     """Raise ``UsageError`` for options that contradict each other, or that need another option."""
     if request.bundles and (fix or reporting.wait):
         raise UsageError("--bundle contains past data and cannot be used with --wait, --fix or fix")
+    if not fix:
+        _reject_repair_flags(options)
+    _check_capture_options(watching)
+    if watching.watch:
+        _check_watch_options(request, reporting, fix=fix)
+
+
+def _reject_repair_flags(options: RepairOptions) -> None:
+    """Raise ``UsageError`` for the first given flag that works only with ``--fix``."""
     repair_flags = {
         "--dry-run": options.dry_run,
         "--yes": options.yes,
@@ -355,15 +364,17 @@ def _check_options(
         "--system-key": options.system_key,
         "--allow-pause": options.allow_pause,
     }
-    given_repair_flags = [name for name, is_given in repair_flags.items() if is_given]
-    if given_repair_flags and not fix:
-        raise UsageError(f"{given_repair_flags[0]} works only with --fix")
+    for name, is_given in repair_flags.items():
+        if is_given:
+            raise UsageError(f"{name} works only with --fix")
+
+
+def _check_capture_options(watching: WatchOptions) -> None:
+    """Raise ``UsageError`` for ``--capture`` without ``--watch``, and for ``--keep`` without ``--capture``."""
     if watching.capture is not None and not watching.watch:
         raise UsageError("--capture works only with --watch")
     if watching.keep is not None and watching.capture is None:
         raise UsageError("--keep works only with --capture")
-    if watching.watch:
-        _check_watch_options(request, reporting, fix=fix)
 
 
 def _check_watch_options(request: Request, reporting: ReportOptions, *, fix: bool) -> None:

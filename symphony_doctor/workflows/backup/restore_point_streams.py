@@ -108,16 +108,12 @@ async def restore_from_points(change: ConfirmedChange) -> str:
         backup = Backup(folder, manifest)
         situation = await read_situation(backup, {}, session)
         present = await _present_streams(backup, situation, session)
-        # a live stream that has gone on with newer messages is not replaced; its old replicas stay for its owner
+        # a live stream that has received newer messages is not replaced
         continued = _continued_streams(backup, situation) - present
-        for place in places:
-            old_replicas = {(place, key) for key in place.streams & continued}
-            await _move_to_second_copies(old_replicas.difference(export.second_copies), session)
+        await _preserve_old_replicas(places, continued, export.second_copies, session)
         verified, problems = await _restore(backup, situation, present | continued, session)
 
-    for place in places:
-        restored_streams = [KeptStream(*key) for key in place.streams & verified]
-        await restore_points.discard(place.shell, place.path, restored_streams)
+    await _discard_restored(places, verified)
     problems += [f"{name}: {reason}" for (_, name), reason in export.unreadable.items()]
     if not problems:
         return f"the cluster has {plural(len(verified), 'kept stream')} again, with the consumers"
@@ -126,6 +122,28 @@ async def restore_from_points(change: ConfirmedChange) -> str:
     unrestored = {*export.streams, *export.unreadable} - verified
     names = first_few(sorted(name for _, name in unrestored), 3)
     raise NotDoneError(f"the restore points still have {names}. {problems[0]}")
+
+
+async def _preserve_old_replicas(
+    places: Sequence[StreamLocation],
+    streams: set[Key],
+    already_moved: Iterable[tuple[StreamLocation, Key]],
+    session: ChangeSession,
+) -> None:
+    """Move the replicas of ``streams`` out of the restore points, into folders of second copies.
+
+    These streams are not restored, because they have newer messages. Their owners may still want the old ones.
+    """
+    for place in places:
+        old_replicas = {(place, key) for key in place.streams & streams}
+        await _move_to_second_copies(old_replicas.difference(already_moved), session)
+
+
+async def _discard_restored(places: Sequence[StreamLocation], restored: set[Key]) -> None:
+    """Delete the streams that the cluster has again from each restore point."""
+    for place in places:
+        restored_streams = [KeptStream(*key) for key in place.streams & restored]
+        await restore_points.discard(place.shell, place.path, restored_streams)
 
 
 def _places(session: ChangeSession) -> list[StreamLocation]:
@@ -220,21 +238,34 @@ async def _restore(
     if plan.changes:
         recorder = Recorder(session.journal, backup_id(backup.manifest))
         result = await execute_restore(backup, plan, history, recorder, session)
+    _print_notes(plan, result, session)
+
+    verified = present | (lacking.keys() & result.restored.keys())
+    verified -= _origins_of_unbuilt_mirrors(plan, result)
+    # a mirror that was rebuilt has only the messages that its origin still has, and not those of its restore point
+    rebuilt = (verified - present) & plan.mirrors
+    problems = [f"{plan.label(key)} was rebuilt from its origin. Run the same command again" for key in sorted(rebuilt)]
+    return verified - rebuilt, [*_problems(plan, result), *problems]
+
+
+def _print_notes(plan: RestorePlan, result: RestoreResult, session: ChangeSession) -> None:
+    """Print where the streams that a restore has replaced are saved, and the notes of its plan and its result."""
     for key, folders in result.copies.items():
         session.dialogue.warn(f"The former stream {plan.label(key)} is saved in {', '.join(folders)}")
     for note in (*plan.notes, *result.notes):
         session.dialogue.warn(note)
 
-    verified = present | (lacking.keys() & result.restored.keys())
+
+def _origins_of_unbuilt_mirrors(plan: RestorePlan, result: RestoreResult) -> set[Key]:
+    """Return the origins of the mirrors that a restore was to rebuild, but has not rebuilt.
+
+    These origins must stay in the restore points: a later run rebuilds a mirror only if its origin is still there.
+    """
+    origins: set[Key] = set()
     for step in plan.streams:
-        awaits_rebuild = step.saved.key in plan.mirrors and step.saved.key not in result.restored
-        if awaits_rebuild:
-            # a later run rebuilds this mirror only if its origin is still in a restore point
-            verified.difference_update(plan.index.origins(step.saved))
-    # a mirror that was rebuilt has only the messages that its origin still has, and not those of its restore point
-    rebuilt = (verified - present) & plan.mirrors
-    problems = [f"{plan.label(key)} was rebuilt from its origin. Run the same command again" for key in sorted(rebuilt)]
-    return verified - rebuilt, [*_problems(plan, result), *problems]
+        if step.saved.key in plan.mirrors and step.saved.key not in result.restored:
+            origins.update(plan.index.origins(step.saved))
+    return origins
 
 
 async def _present_streams(backup: Backup, situation: RestoreSituation, session: ChangeSession) -> set[Key]:
@@ -243,30 +274,46 @@ async def _present_streams(backup: Backup, situation: RestoreSituation, session:
     Either the journal shows that an earlier run has restored a stream, or the live stream returns every saved message
     unchanged. A stream that cannot be compared counts as absent.
     """
-    history = situation.history
     present = set()
     to_compare = []
     for saved in backup.manifest.streams:
         live = _open_stream(situation, saved.key)
         if live is None:
             continue
-        # A mirror can be rebuilt from its origin instead of being restored, and then lacks what the origin has dropped.
-        # The journal shows which was done only while that restore is unfinished. In doubt, the messages are compared.
-        may_be_rebuilt = live.is_mirror and (saved.key in history.mirrors or saved.key not in history.unfinished)
-        was_restored = is_restored(history, live) and live.last >= saved.last_seq and not may_be_rebuilt
-        if was_restored:
+        if _was_restored_earlier(saved, live, situation):
             present.add(saved.key)
         elif has_reached(live, saved):
             to_compare.append(saved)
+    return present | await _streams_with_all_messages(to_compare, backup, session)
 
-    streams_by_account = by_key((saved.account, saved) for saved in to_compare)
+
+def _was_restored_earlier(saved: SavedStream, live: StreamRecord, situation: RestoreSituation) -> bool:
+    """Tell whether the journal proves that an earlier run has restored the ``saved`` messages into a ``live`` stream.
+
+    A mirror can be rebuilt from its origin instead of being restored, and then lacks the messages that the origin has
+    dropped. The journal shows which of the two was done only while that restore is unfinished. In doubt, return false.
+    """
+    history = situation.history
+    may_be_rebuilt = live.is_mirror and (saved.key in history.mirrors or saved.key not in history.unfinished)
+    return is_restored(history, live) and live.last >= saved.last_seq and not may_be_rebuilt
+
+
+async def _streams_with_all_messages(
+    streams: Iterable[SavedStream], backup: Backup, session: ChangeSession
+) -> set[Key]:
+    """Return those of the saved ``streams`` for which the cluster returns every saved message unchanged.
+
+    If the login to an account or one of its comparisons fails, none of that account's streams is returned.
+    """
+    complete: set[Key] = set()
+    streams_by_account = by_key((saved.account, saved) for saved in streams)
     async with session.keys.clients(session.cluster, LOGIN_LASTS) as clients:
-        for account, streams in streams_by_account.items():
+        for account, account_streams in streams_by_account.items():
             with suppress(S2Error, *FAILURES):
                 async with clients.client(Access(account, READ_SUBJECTS)) as client:
-                    complete = [saved.key for saved in streams if await has_messages(client, backup, saved)]
-                    present.update(complete)
-    return present
+                    keys = [saved.key for saved in account_streams if await has_messages(client, backup, saved)]
+                    complete.update(keys)
+    return complete
 
 
 def _open_stream(situation: RestoreSituation, key: Key) -> StreamRecord | None:

@@ -113,11 +113,8 @@ async def save(request: SaveRequest, session: ChangeSession) -> dict[str, Any]:
         started_at = datetime.now(UTC)
         await _get_access(request, session)
         _require_cluster(session.cluster)
-        if not is_dry_run:
-            make_directory(directory)
         # the lock covers the planning too, which reads the earlier backups
-        lock = nullcontext() if is_dry_run else session.locks.held([directory])
-        async with lock:
+        async with _create_and_lock(directory, session, is_dry_run=is_dry_run):
             prepared = await _prepare(request, session)
             free_bytes = _show_plan(request, prepared, session)
             if is_dry_run:
@@ -129,26 +126,53 @@ async def save(request: SaveRequest, session: ChangeSession) -> dict[str, Any]:
                 # withdraw the proposal of temporary keys, because the user will not confirm any
                 session.allow_temporary_keys(are_allowed=original_options.temporary_keys)
             async with _confirmed_change(request, prepared, session):
-                # these signing keys stay after the backup, so record a journal step whose undo removes them
                 if original_options.lasting_keys:
-                    undo_command = doctor_line("fix undo", lasting_keys.record(session))
-                    session.dialogue.notify(f"To remove the keys: {undo_command}")
+                    _record_lasting_keys(session)
                 backup = await _write_and_journal(request, prepared, session, started_at)
-            # the planned removal was an estimate: keep any backup whose removal would lose more than the plan showed
-            removal = settle_removal(prepared.removal, request.keep, backup) if request.keep else BackupRemoval()
-            remove_backups(directory, removal.folders)
+            removal = _remove_old_backups(request, prepared, backup)
     except Declined:
         raise click.Abort from None
     except OSError as error:
         raise NotDoneError(f"cannot write the backup to {directory}: {reason_of(error)}") from None
     except RepairRefused as error:
         raise NoEvidenceError(f"cannot back up the cluster: {error}") from None
-    # if accounts were left out only for lack of a signing key, offer the option that includes them
-    missing_accounts = [omission.account for omission in prepared.plan.missing]
-    if not session.options.temporary_keys and accounts_needing_keys(session, missing_accounts):
-        session.dialogue.notify(offer(session, ["--temporary-keys"], purpose="include these accounts"))
+    _offer_temporary_keys(prepared.plan, session)
     session.dialogue.notify("\n".join(saved_lines(backup, removal_result_lines(removal))))
     return summary(backup) | removal_document(removal)
+
+
+def _create_and_lock(
+    directory: Path, session: ChangeSession, *, is_dry_run: bool
+) -> AbstractAsyncContextManager[object]:
+    """Create the directory of the backups, and return the context that locks it. A dry run does neither."""
+    if is_dry_run:
+        return nullcontext()
+    make_directory(directory)
+    return session.locks.held([directory])
+
+
+def _record_lasting_keys(session: ChangeSession) -> None:
+    """Record a journal step whose undo removes the signing keys that stay after the backup, and print that command."""
+    undo_command = doctor_line("fix undo", lasting_keys.record(session))
+    session.dialogue.notify(f"To remove the keys: {undo_command}")
+
+
+def _remove_old_backups(request: SaveRequest, prepared: _Prepared, backup: Backup) -> BackupRemoval:
+    """Remove the old backups that the retention rule does not keep, and return what was removed.
+
+    The removal was planned before the new ``backup`` existed, so it was an estimate. An old backup stays if its
+    removal would lose more than the plan showed.
+    """
+    removal = settle_removal(prepared.removal, request.keep, backup) if request.keep else BackupRemoval()
+    remove_backups(request.directory, removal.folders)
+    return removal
+
+
+def _offer_temporary_keys(plan: SavePlan, session: ChangeSession) -> None:
+    """Suggest ``--temporary-keys`` if the backup has left out accounts only for lack of a signing key."""
+    missing_accounts = [omission.account for omission in plan.missing]
+    if not session.options.temporary_keys and accounts_needing_keys(session, missing_accounts):
+        session.dialogue.notify(offer(session, ["--temporary-keys"], purpose="include these accounts"))
 
 
 def _require_backup_directory(directory: Path) -> None:
@@ -283,8 +307,7 @@ async def _plan(
     """
     cluster = session.cluster
     has_lasting_keys = session.options.lasting_keys
-    latest_omissions = latest.manifest.missing if latest else ()
-    failed_accounts = {omission.account for omission in latest_omissions if omission.stream}
+    failed_accounts = _accounts_with_failed_streams(latest)
     mirrors_by_account = {} if has_lasting_keys else accounts_of_mirrors(cluster)
 
     # without a login, only the servers' reports to the system account show an account's streams
@@ -301,6 +324,12 @@ async def _plan(
     needing_login = failed_accounts.union(plan.temporary_keys) if has_lasting_keys else failed_accounts
     unchanged = dict(unchanged_accounts(plan, reported, earlier, needing_login))
     return replace(plan, unchanged=unchanged)
+
+
+def _accounts_with_failed_streams(backup: Backup | None) -> set[str]:
+    """Return the accounts of which a backup has failed to save some stream; none if there is no backup."""
+    omissions = backup.manifest.missing if backup else ()
+    return {omission.account for omission in omissions if omission.stream}
 
 
 async def _read_streams(session: ChangeSession) -> Sequence[StreamRecord]:
@@ -343,6 +372,11 @@ def _identity_warnings(nodes: Sequence[NodeConfigFiles], encryption: Encryption 
         return
     if encryption is None:
         yield "The identity is not included. Use --recipient or --passphrase-file, or keep symphony.config elsewhere"
+    yield from _unread_file_warnings(nodes)
+
+
+def _unread_file_warnings(nodes: Sequence[NodeConfigFiles]) -> Iterator[str]:
+    """Yield one warning for the nodes of which no file was read, and one for each node that was read only in part."""
     if unread_nodes := [files.node.name for files in nodes if not files.by_path]:
         yield f"The configuration of {first_few(unread_nodes, 5)} is not included. Use {node_options()}"
     for files in nodes:

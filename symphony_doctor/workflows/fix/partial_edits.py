@@ -46,9 +46,13 @@ def with_one_rebuild_each(plan: RepairPlan, actions: Mapping[str, Action]) -> tu
         else:
             kept_steps.append(planned)
     steps = [planned for planned in kept_steps if planned.cause not in covered_ids]
-    # the rebuilds for root causes come first, because other repairs can need all nodes
-    steps.sort(key=lambda planned: 0 if planned.step.rebuilds and planned.cause is None else 1)
+    steps.sort(key=_rebuilds_first)
     return replace(plan, steps=tuple(steps)), frozenset(covered_ids)
+
+
+def _rebuilds_first(planned: PlannedStep) -> int:
+    """Return a sort key that puts the rebuilds for root causes first, because other repairs can need all nodes."""
+    return 0 if planned.step.rebuilds and planned.cause is None else 1
 
 
 def _first_rebuild_by_node(plan: RepairPlan) -> dict[str, PlannedStep]:
@@ -117,14 +121,18 @@ def partial_edits(outcomes: Sequence[StepOutcome], actions: Mapping[str, Action]
 
     Such edits work only together, so the caller undoes them. Only the edits for root causes count.
     """
-    edits = [outcome for outcome in outcomes if edited_node(outcome.planned, actions) and outcome.planned.cause is None]
+    edits = [outcome for outcome in outcomes if _is_edit_for_root_cause(outcome.planned, actions)]
     not_applied = [edit.planned for edit in edits if edit.verdict in _NOT_APPLIED]
-    incomplete_nodes = {edited_node(planned, actions) for planned in not_applied}
-    incomplete_findings = {planned.finding for planned in not_applied}
-    partial = []
-    for edit in edits:
-        if not edit.verdict.is_made:
-            continue
-        if edited_node(edit.planned, actions) in incomplete_nodes or edit.planned.finding in incomplete_findings:
-            partial.append(edit)
-    return partial
+    made_edits = (edit for edit in edits if edit.verdict.is_made)
+    return [edit for edit in made_edits if _shares_node_or_finding(edit.planned, not_applied, actions)]
+
+
+def _is_edit_for_root_cause(planned: PlannedStep, actions: Mapping[str, Action]) -> bool:
+    """Tell whether a step edits a node's configuration, for a finding that is not the symptom of another one."""
+    return bool(edited_node(planned, actions)) and planned.cause is None
+
+
+def _shares_node_or_finding(edit: PlannedStep, others: Sequence[PlannedStep], actions: Mapping[str, Action]) -> bool:
+    """Tell whether one of the ``others`` edits the same node as ``edit``, or repairs the same finding."""
+    node = edited_node(edit, actions)
+    return any(edited_node(other, actions) == node or other.finding == edit.finding for other in others)

@@ -23,12 +23,12 @@ from symphony_doctor.diagnosis.engine.gating import COMING_BACK
 from symphony_doctor.model.action import Action, Refusal
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Operation
-from symphony_doctor.model.finding import Causes
+from symphony_doctor.model.finding import Causes, Remedy
 from symphony_doctor.model.keys import has_system_key, system_account
 from symphony_doctor.model.plan import Permit, PlannedRestart, PlannedStep, RefusedStep, RepairPlan
 from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.model.steps import ChangeOwner
-from symphony_doctor.safety.gate import AcceptedRisks, Gate, RefusalKind
+from symphony_doctor.safety.gate import AcceptedRisks, Gate, GateRefusal, RefusalKind
 from symphony_doctor.safety.rollouts import rollout_after_start
 from symphony_doctor.safety.scaled_down import dropped_pods
 from symphony_doctor.safety.system_account_restart import uncompared_replicas
@@ -124,6 +124,21 @@ def with_permits(options: RepairOptions, permits: Iterable[Permit]) -> RepairOpt
     return replace(options, **{permit.name.lower(): True for permit in permits})
 
 
+class _RestartTerms(Struct):
+    """The terms on which a node may restart, which follow from the safety gate's refusals."""
+
+    permits: set[Permit]
+    """the permits that the restart uses"""
+    costs: list[str] = []
+    """a sentence on each pause that the restart causes"""
+    lost_positions: tuple[str, ...] = ()
+    """the positions of consumers that only the node's memory has"""
+    lost_unless_resumed: tuple[str, ...] = ()
+    """the data in the memory of a server that hangs"""
+    remaining_refusals: list[str] = []
+    """the reasons that forbid the restart on any terms"""
+
+
 class Planner:
     """Plans repairs on one snapshot of a cluster."""
 
@@ -206,15 +221,11 @@ class Planner:
 
         key = self._plan_key(full_plan, permits)
         node_repairs = tuple(planned for planned in full_plan.plan.steps if _repairs_node(planned))
-        # `is_extra` means that the key needs a restart which the plan does not have anyway
-        comes_with_planned_start = isinstance(key, KeyPlan) and not key.is_extra
-        if node_repairs and not comes_with_planned_start:
+        if node_repairs and not _comes_with_planned_start(key):
             # no other node may restart for the key before these are repaired; the next round plans it again
             return _only_node_repairs(name, report, full_plan, node_repairs)
         if isinstance(key, KeyPlan):
-            # `pauses` means that the restart for the key interrupts writes, which needs a permit of its own
-            key_permits = {Permit.SYSTEM_KEY, Permit.ALLOW_PAUSE} if key.pauses else {Permit.SYSTEM_KEY}
-            return replace(full_plan, key=key, permits=full_plan.permits | key_permits)
+            return _with_key(full_plan, key)
 
         # the key is refused, so only the repairs that work without it remain
         reduced_plan = self._plan_repairs(name, report, permits_without_key, roots, tried)
@@ -293,7 +304,7 @@ class Planner:
         if gets_key:
             # empty credentials stand in for the future login
             access = replace(access, given={**access.given, self._system_account: Credentials()})
-            deferred = tuple(reported for reported in report.roots if _needs_system_account(reported))
+            deferred = tuple(filter(_needs_system_account, report.roots))
         deferred_ids = {reported.id for reported in deferred}
 
         # covered findings need no step, because their node is rebuilt
@@ -305,11 +316,7 @@ class Planner:
         if Permit.RESTART in permits:
             handled_ids = deferred_ids | covered_ids
             open_roots = [reported for reported in roots if reported.id not in handled_ids]
-            restarts = self._plan_restarts(plan.steps, waiting, open_roots, permits, tried)
-            if reasons := self._needed_for_quorum(restarts):
-                # the quorum forbids the restart of these nodes, and without it an edit would only hide the fault
-                plan = without_edits(plan, reasons, self.actions)
-                restarts = self._plan_restarts(plan.steps, waiting, open_roots, permits, tried)
+            plan, restarts = self._fit_plan_to_restarts(plan, waiting, open_roots, permits, tried)
 
         if not self._options.lost:
             # Hide the refusal of an action if a restart repairs its finding anyway. With --lost, the user sees all
@@ -324,6 +331,28 @@ class Planner:
             permits=permits & needed_permits,
             covered=covered_ids,
         )
+
+    def _fit_plan_to_restarts(
+        self,
+        plan: RepairPlan,
+        waiting: Collection[str],
+        roots: Sequence[ReportedFinding],
+        permits: frozenset[Permit],
+        tried: Collection[tuple[str, str]],
+    ) -> tuple[RepairPlan, tuple[PlannedRestart, ...]]:
+        """Return the plan without the edits of nodes that the quorum cannot spare, and the restarts that follow it.
+
+        A node loads edited files when it restarts. If the quorum forbids that restart, the edit would only hide the
+        fault. So such edits are dropped, and the restarts are planned again for the remaining steps.
+
+        ``waiting`` are the steps that wait for the system account, ``roots`` the findings that may cause a restart,
+        and ``tried`` the pairs of a finding ID and a node that was already restarted for it.
+        """
+        restarts = self._plan_restarts(plan.steps, waiting, roots, permits, tried)
+        if reason_by_node := self._needed_for_quorum(restarts):
+            plan = without_edits(plan, reason_by_node, self.actions)
+            restarts = self._plan_restarts(plan.steps, waiting, roots, permits, tried)
+        return plan, restarts
 
     def _accounts_without_key(self, plan: RepairPlan, access: RepairAccess) -> set[str]:
         """Return the accounts that the steps of a plan log in to, and for which ``access`` has no key."""
@@ -369,10 +398,7 @@ class Planner:
         The repair of these findings is unknown until a diagnosis with the system account. ``keyless_accounts`` are
         those that the steps can log in to only with a temporary signing key.
         """
-        permits: set[Permit] = set()
-        for restart in restarts:
-            if restart.is_possible:
-                permits.update(restart.permits)
+        permits = _permits_of_possible_restarts(restarts)
         # the repair of a deferred finding about an account may have to log in to that account
         if keyless_accounts or any(reported.finding.subject.account for reported in deferred):
             permits.add(Permit.TEMPORARY_KEYS)
@@ -420,8 +446,9 @@ class Planner:
         names.difference_update(planned.step.rebuilds for planned in steps)
 
         restarts = []
-        # true once a step or an earlier restart stops or starts a node, which outdates the present snapshot
-        follows_other_node = any(planned.step.stops and not planned.step.waits for planned in steps)
+        # Once a step or an earlier restart has stopped or started a node, the present snapshot is out of date. Some of
+        # the safety gate's refusals are then waived, because it judges each restart again when that is due.
+        follows_other_node = _stops_node_at_once(steps)
         for name in self._in_restart_order(names, operation_by_node, renamed_nodes(steps)):
             waived = _waived_grounds(has_new_files=name in edited_nodes, follows_other_node=follows_other_node)
             operation = effective_operation(self.cluster, name, operation_by_node.get(name, Operation.RESTART))
@@ -439,16 +466,13 @@ class Planner:
         Such an action only prepares the restart, which the next diagnosis demands.
         """
         action_by_finding = {planned.finding: planned.step.action for planned in steps if not planned.step.stops}
-        nodes = set()
+        nodes: set[str] = set()
         for reported in roots:
+            # the default is not None, because None would match the remedies that have no action
+            planned_action = action_by_finding.get(reported.id, "")
             for remedy in proposals(reported, self._options.value_of):
-                # Skip all remedies but the one whose action is planned. Without a planned action the default is "", and
-                # not None, because None would match the remedies that have no action.
-                if remedy.action != action_by_finding.get(reported.id, ""):
-                    continue
-                for step in remedy.procedure:
-                    if step.operation is Operation.RESTART and step.node:
-                        nodes.add(step.node)
+                if remedy.action == planned_action:
+                    nodes.update(_nodes_restarted_by(remedy))
         return nodes
 
     def _in_restart_order(
@@ -479,46 +503,100 @@ class Planner:
         the doctor cannot control the node.
         """
         gets_key = Permit.SYSTEM_KEY in permits and operation is Operation.RESTART and self._can_add_system_key
-        may_pause = Permit.ALLOW_PAUSE in permits
-        used_permits = {Permit.RESTART}
-        costs = []
-        losses: tuple[str, ...] = ()
-        losses_unless_resumed: tuple[str, ...] = ()
-        remaining_refusals = []
-        for refusal in self._gate.gate_refusals((name,), operation):
-            if gets_key and refusal.ground is RefusalKind.UNKNOWN:
-                # the gate lacks evidence, which a login to the system account will provide
-                used_permits.add(Permit.SYSTEM_KEY)
-            elif may_pause and AcceptedRisks(pauses=True).covers(refusal, self._gate.stopping((name,))):
-                used_permits.add(Permit.ALLOW_PAUSE)
-                costs.append(replace(refusal, advice="").sentence)
-            elif refusal.ground is RefusalKind.MEMORY and name in self._gate.stopping((name,)).down:
-                # The server is down but still has data in memory, so it hangs. The data is lost only if it cannot be
-                # resumed.
-                losses_unless_resumed = refusal.items
-            elif refusal.ground is RefusalKind.MEMORY and self._gate.stopping((name,)).loses_only_positions:
-                # only the positions of consumers are lost, and no message, so the user can confirm this loss
-                losses = refusal.items
-            elif refusal.ground not in waived:
-                remaining_refusals.append(refusal.sentence)
+        refusals = self._gate.gate_refusals((name,), operation)
+        terms = self._restart_terms(name, refusals, waived, gets_key=gets_key, may_pause=Permit.ALLOW_PAUSE in permits)
 
         command = ""
         if name in self._shells:
             command = "; ".join(self._shells[name].control_commands(operation))
-        if remaining_refusals:
-            return PlannedRestart(name, command, refusal=remaining_refusals[0])
+        if terms.remaining_refusals:
+            return PlannedRestart(name, command, refusal=terms.remaining_refusals[0])
         if not command:
             return PlannedRestart(name, command)
         return PlannedRestart(
             name,
             command,
-            costs=tuple(costs),
-            permits=frozenset(used_permits),
-            losses=losses,
-            losses_unless_resumed=losses_unless_resumed,
+            costs=tuple(terms.costs),
+            permits=frozenset(terms.permits),
+            losses=terms.lost_positions,
+            losses_unless_resumed=terms.lost_unless_resumed,
             # the effects of a stalled Kubernetes rollout, which continues once this node is back
             consequences=rollout_after_start(self._gate.cluster, name),
         )
+
+    def _restart_terms(
+        self,
+        name: str,
+        refusals: Iterable[GateRefusal],
+        waived: Collection[RefusalKind],
+        *,
+        gets_key: bool,
+        may_pause: bool,
+    ) -> _RestartTerms:
+        """Turn the safety gate's ``refusals`` to restart a node into the terms on which it may restart anyway.
+
+        ``gets_key`` means that the plan may add a signing key to log in to the system account. ``may_pause`` means that
+        the user has given ``--allow-pause``. A refusal that no term resolves remains, unless its kind is ``waived``.
+        """
+        terms = _RestartTerms(permits={Permit.RESTART})
+        for refusal in refusals:
+            if gets_key and refusal.ground is RefusalKind.UNKNOWN:
+                # the gate lacks evidence, which a login to the system account will provide
+                terms.permits.add(Permit.SYSTEM_KEY)
+            elif may_pause and AcceptedRisks(pauses=True).covers(refusal, self._gate.stopping((name,))):
+                terms.permits.add(Permit.ALLOW_PAUSE)
+                terms.costs.append(replace(refusal, advice="").sentence)
+            elif self._is_about_hanging_server(refusal, name):
+                terms.lost_unless_resumed = refusal.items
+            elif self._is_only_about_positions(refusal, name):
+                terms.lost_positions = refusal.items
+            elif refusal.ground not in waived:
+                terms.remaining_refusals.append(refusal.sentence)
+        return terms
+
+    def _is_about_hanging_server(self, refusal: GateRefusal, name: str) -> bool:
+        """Tell whether a refusal protects the memory of a server that counts as down, which means that it hangs.
+
+        The data in that memory is lost only if the server cannot be resumed.
+        """
+        return refusal.ground is RefusalKind.MEMORY and name in self._gate.stopping((name,)).down
+
+    def _is_only_about_positions(self, refusal: GateRefusal, name: str) -> bool:
+        """Tell whether a refusal protects only consumer positions in memory. The user can confirm such a loss."""
+        return refusal.ground is RefusalKind.MEMORY and self._gate.stopping((name,)).loses_only_positions
+
+
+def _nodes_restarted_by(remedy: Remedy) -> list[str]:
+    """Return the nodes that the procedure of a remedy restarts."""
+    return [step.node for step in remedy.procedure if step.operation is Operation.RESTART and step.node]
+
+
+def _permits_of_possible_restarts(restarts: Iterable[PlannedRestart]) -> set[Permit]:
+    """Return the permits that the restarts use. A restart that is not possible needs none."""
+    permits: set[Permit] = set()
+    for restart in restarts:
+        if restart.is_possible:
+            permits.update(restart.permits)
+    return permits
+
+
+def _stops_node_at_once(steps: Iterable[PlannedStep]) -> bool:
+    """Tell whether any step stops a node, not counting the steps that take effect only with a later restart."""
+    return any(planned.step.stops and not planned.step.waits for planned in steps)
+
+
+def _with_key(whole_plan: WholePlan, key: KeyPlan) -> WholePlan:
+    """Return the plan with a signing key for the system account, and with the permits that adding the key needs.
+
+    If the restart that loads the key pauses writes, it needs ``--allow-pause`` too.
+    """
+    key_permits = {Permit.SYSTEM_KEY, Permit.ALLOW_PAUSE} if key.pauses else {Permit.SYSTEM_KEY}
+    return replace(whole_plan, key=key, permits=whole_plan.permits | key_permits)
+
+
+def _comes_with_planned_start(key: KeyPlan | Refusal) -> bool:
+    """Tell whether a signing key can be added without an extra restart, because the plan starts its node anyway."""
+    return isinstance(key, KeyPlan) and not key.is_extra
 
 
 def _only_node_repairs(

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Container, Iterable, Mapping, Sequence
 
 from msgspec.structs import replace
 
@@ -49,10 +49,9 @@ def plan_selected(
 
     # the session's report has all checks, so it also knows the causes that are not selected
     cause_by_id = _cause_by_symptom(session.report)
-    root_causes = [reported for reported in report.roots if reported.id not in cause_by_id]
+    root_causes = _except_ids(report.roots, cause_by_id)
     whole_plan = planner.plan(name, report, permits, restarting=root_causes, tried=progress.tried)
-    repaired_ids = whole_plan.repaired
-    unrepaired = [reported for reported in report.roots if reported.id not in repaired_ids]
+    unrepaired = _except_ids(report.roots, whole_plan.repaired)
 
     # A refused repair is "foreseen" if this plan removes the cause of its refusal. A later round makes it, so it is not
     # listed as unrepaired.
@@ -62,10 +61,10 @@ def plan_selected(
 
     all_permits = frozenset(Permit)
     if not progress.has_changed and permits != all_permits:
-        # find out, check by check, which further options would make a repair possible
-        for findings in by_key((reported.code, reported) for reported in unrepaired).values():
+        # plan each check again with all permits, to tell the user which further options would make its repair possible
+        for findings in _grouped_by_check(unrepaired):
             report_of_check = replace(report, findings=tuple(findings))
-            restarting = [reported for reported in findings if reported.id not in cause_by_id]
+            restarting = _except_ids(findings, cause_by_id)
             trial_plan = planner.plan(name, report_of_check, all_permits, restarting=restarting, tried=progress.tried)
             whole_plan = _refuse_for_permits(whole_plan, findings, trial_plan, permits)
     whole_plan = _refuse_symptom_restarts(whole_plan, unrepaired, cause_by_id)
@@ -164,18 +163,30 @@ def _select_findings(
     An open choice is a repair that needs a decision which the user has not made. The report also omits the findings
     that are not selected, and warnings that are unrelated to the repair in progress.
     """
-    unselected_ids = set(session.options.unselected_findings(report))
-    unselected_ids.update(
-        reported.id for reported in report.roots if _is_unrelated_warning(session, reported, progress)
-    )
-    selected = [reported for reported in report.findings if reported.id not in unselected_ids]
+    selected = _except_ids(report.findings, _unselected_ids(session, report, progress))
     has_errors = any(reported.severity >= Severity.ERROR for reported in selected)
     open_choices = [
         reported for reported in selected if _is_open_choice(session, reported, progress, has_errors=has_errors)
     ]
-    open_ids = {choice.id for choice in open_choices}
-    findings = tuple(reported for reported in selected if reported.id not in open_ids)
-    return replace(report, findings=findings), open_choices
+    to_plan = _except_ids(selected, {choice.id for choice in open_choices})
+    return replace(report, findings=tuple(to_plan)), open_choices
+
+
+def _unselected_ids(session: ChangeSession, report: Report, progress: RepairProgress) -> set[str]:
+    """Return the IDs of the findings that the options exclude, and of warnings unrelated to the repair in progress."""
+    ids = set(session.options.unselected_findings(report))
+    ids.update(reported.id for reported in report.roots if _is_unrelated_warning(session, reported, progress))
+    return ids
+
+
+def _except_ids(findings: Iterable[ReportedFinding], ids: Container[str]) -> list[ReportedFinding]:
+    """Return the findings whose ID is not among ``ids``."""
+    return [reported for reported in findings if reported.id not in ids]
+
+
+def _grouped_by_check(findings: Iterable[ReportedFinding]) -> Iterable[Sequence[ReportedFinding]]:
+    """Group the findings by the code of their check."""
+    return by_key((reported.code, reported) for reported in findings).values()
 
 
 def _is_open_choice(

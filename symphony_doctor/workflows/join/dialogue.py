@@ -63,27 +63,42 @@ async def report_result(context: JoinContext, join: Join) -> int:
     for reason, stream_names in under_replicated.items():
         print_paragraph(context, f"Too few replicas for {first_few(stream_names, 3)}: {reason}.")
     require_no_losses(context, "join")
-    for paragraph in _summary_paragraphs(context, join.replication.compared):
-        print_paragraph(context, paragraph)
-    if record.replaced:
-        context.notify("\n".join(machine_lines(context.nodes, record)))
+    _print_summary(context, join)
 
     # streams with too few replicas will not get more by themselves, so do not wait for a healthy cluster then
     wait_seconds = 0 if under_replicated else _HEALTH_WAIT_SECONDS
     errors = await _report_remaining_errors(context, wait_seconds)
-    # ``outdated`` are the members that still run with their former routes
-    if join.outdated:
-        print_paragraph(context, f"The new routes of {join_names(join.outdated)} take effect with the next restart.")
-        if not errors:
-            context.notify(f"{doctor_command('run')} shows how to restart safely.")
+    _print_pending_restarts(context, join, has_errors=bool(errors))
     context.notify("\n".join(result_lines(record.lost_streams)))
 
     are_streams_restored = all(stream.is_restored for stream in record.lost_streams)
     if errors or under_replicated or not are_streams_restored:
         return 1
+    _print_healthy(context, join)
+    return 0
+
+
+def _print_summary(context: JoinContext, join: Join) -> None:
+    """Print the summary of a join, and the lines about the machines that it has replaced, if any."""
+    for paragraph in _summary_paragraphs(context, join.replication.compared):
+        print_paragraph(context, paragraph)
+    if context.record.replaced:
+        context.notify("\n".join(machine_lines(context.nodes, context.record)))
+
+
+def _print_pending_restarts(context: JoinContext, join: Join, *, has_errors: bool) -> None:
+    """Name the members that still run with their former routes. If the cluster has no errors, say how to restart."""
+    if not join.outdated:
+        return
+    print_paragraph(context, f"The new routes of {join_names(join.outdated)} take effect with the next restart.")
+    if not has_errors:
+        context.notify(f"{doctor_command('run')} shows how to restart safely.")
+
+
+def _print_healthy(context: JoinContext, join: Join) -> None:
+    """Print "Healthy", or else what has timed out. Print nothing while members still run with their former routes."""
     if not join.outdated:
         context.notify(f"{timeout_text(context.session.report) or 'Healthy'}.")
-    return 0
 
 
 async def _report_remaining_errors(context: JoinContext, seconds: float) -> list[ReportedFinding]:
@@ -121,14 +136,20 @@ def _summary_paragraphs(context: JoinContext, compared: Collection[tuple[str, st
     streams = [stream for stream in record.streams if stream.key in compared and stream.key not in record.confirmed]
     yield _cluster_summary(context, streams)
 
-    # ``lost_streams`` existed only on replaced nodes; the caller prints them separately
-    reported_separately = {stream.key for stream in record.lost_streams}
-    confirmed_losses = [key for key in record.confirmed if key not in reported_separately]
-    if confirmed_losses:
-        names = ", ".join(f"{name} (account {account})" for account, name in confirmed_losses)
+    if names := _confirmed_loss_names(context):
         yield f"As confirmed, these streams lost messages or positions: {names}"
     if record.saved:
         yield f"A copy of the old storage stays on {context.primary.name} until you remove it: {record.saved}"
+
+
+def _confirmed_loss_names(context: JoinContext) -> str:
+    """Return the names of the streams for which the user has accepted a loss, with their accounts; empty if none.
+
+    The streams that existed only on replaced nodes are left out, because the result of a join lists them separately.
+    """
+    only_on_replaced_nodes = {stream.key for stream in context.record.lost_streams}
+    confirmed_losses = [key for key in context.record.confirmed if key not in only_on_replaced_nodes]
+    return ", ".join(f"{name} (account {account})" for account, name in confirmed_losses)
 
 
 def _cluster_summary(context: JoinContext, streams: Collection[StreamRecord]) -> str:
