@@ -53,16 +53,23 @@ def placement_tags(cluster: Cluster) -> Iterator[Finding | Gap]:
     are_all_files_read = len(configs) >= cluster.size
     if not are_all_files_read or replicas == 1:
         return
-    prefixes = {_unique_tag_prefix(config.value) for config in configs.values()}
-    if len(prefixes) != 1:
-        return  # the meta leader decides by its own setting, and CF009 reports nodes that differ
-    prefix = prefixes.pop()
+    prefix = _agreed_tag_prefix(configs)
     if not prefix:
-        return  # without unique_tag, tags do not restrict the placement
+        return
     tag_by_node = {name: _tag_with_prefix(config.value, prefix) for name, config in configs.items()}
     distinct_tags = {tag for tag in tag_by_node.values() if tag}
     if len(distinct_tags) < replicas:
         yield _too_few_tags_finding(configs, tag_by_node, prefix, replicas)
+
+
+def _agreed_tag_prefix(configs: Mapping[str, Seen[NatsConfig]]) -> str:
+    """Return the jetstream.unique_tag that all nodes have; an empty string if it is not set, or if the nodes differ.
+
+    Without unique_tag, tags do not restrict the placement. If the nodes differ, the setting of the meta leader
+    decides, and check CF009 reports the difference.
+    """
+    prefixes = {_unique_tag_prefix(config.value) for config in configs.values()}
+    return prefixes.pop() if len(prefixes) == 1 else ""
 
 
 def _too_few_tags_finding(

@@ -99,12 +99,13 @@ def _cut_finding(
     cuts: list[tuple[ClientAddress, ConnectionCut]],
     ping_interval: float,
 ) -> Finding:
-    """Return the finding for connections from some addresses that one limit ends after about ``seconds``.
+    """Return the finding for connections that a load balancer or a firewall ends after about ``seconds``.
 
-    The remedy raises the limit. Against an idle timeout, more frequent pings help too.
+    There are three kinds of ``limit``: an idle timeout that closes a connection, a maximum lifetime, and an idle
+    timeout that drops a connection without closing it. The remedy raises the limit. More frequent pings help against
+    both idle timeouts, because the connection is then never idle for long.
 
-    Each of the ``cuts`` is a client address with its connections that were ended. The third kind of limit is an idle
-    timeout that drops a connection without closing it.
+    Each of the ``cuts`` is a client address with its connections that were ended.
     """
     first_origin, _ = cuts[0]
     hosts = listing((origin.host for origin, _ in cuts), 3)
@@ -330,8 +331,7 @@ def _failures_finding(
         cause = "adds a PROXY protocol header or ends TLS itself"
     else:
         symptom = "send data that is not NATS"
-        client_ports = (servers[node].listener(Port.CLIENT) for node in count_by_node)
-        wrong_protocol = "HTTP" if any(port and port.tls for port in client_ports) else "TLS or HTTP"
+        wrong_protocol = _unexpected_protocols(servers[node] for node in count_by_node)
         cause = f"adds a PROXY protocol header, or uses {wrong_protocol} toward the nodes"
     effect = f"{count_by_node.total()} attempts ended without a login."
     if severity is Severity.INFO:
@@ -354,3 +354,9 @@ def _failures_finding(
         ),
         severity=severity,
     )
+
+
+def _unexpected_protocols(servers: Iterable[Server]) -> str:
+    """Name the protocols that the servers may have rejected as not NATS. TLS is one only if no client port uses it."""
+    client_ports = (server.listener(Port.CLIENT) for server in servers)
+    return "HTTP" if any(port and port.tls for port in client_ports) else "TLS or HTTP"

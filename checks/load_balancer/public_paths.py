@@ -396,7 +396,7 @@ def _incomplete_chain(cluster: Cluster, path: ClientPath) -> Finding | None:
     certificate = _untrusted_certificate(path)
     if certificate is None or certificate.chain is None:
         return None
-    if not _lacks_ca_certificates(certificate.chain.signers) or _is_certificate_of_node(cluster, certificate):
+    if not _is_bare_certificate_of_load_balancer(cluster, certificate, certificate.chain.signers):
         return None
     issuer = certificate.chain.signers[0]
     is_certain = certificate.chain.is_public or _is_intermediate_of_node(cluster, issuer)
@@ -418,6 +418,13 @@ def _incomplete_chain(cluster: Cluster, path: ClientPath) -> Finding | None:
         # The finding for HTTP is always a root cause. Those for WebSocket and NATS may be shown as symptoms of another.
         is_independent=path.protocol is Protocol.HTTP,
     )
+
+
+def _is_bare_certificate_of_load_balancer(
+    cluster: Cluster, certificate: Certificate, signers: tuple[Signer, ...]
+) -> bool:
+    """Tell whether a certificate came without the CA certificates of its ``signers``, and is not a node's own."""
+    return _lacks_ca_certificates(signers) and not _is_certificate_of_node(cluster, certificate)
 
 
 def _untrusted_certificate(path: ClientPath) -> Certificate | None:

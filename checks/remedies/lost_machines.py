@@ -157,8 +157,7 @@ def give_up_nodes(cluster: Cluster, names: Sequence[str]) -> Remedy:
     listed_names = listing(names)
     steps: tuple[Doctor, ...] = ()
     preconditions: tuple[str, ...] = ()
-    can_spare_node = len(names) == 1 and len(staying) >= MIN_FAULT_TOLERANT
-    if not lost_nodes or can_spare_node:
+    if not lost_nodes or _can_spare(names, staying):
         title = f"Remove {listed_names} from the cluster"
         steps = _removal_commands(cluster, names, staying)
     elif _can_join_replace(staying, len(lost_nodes)):
@@ -182,6 +181,11 @@ def give_up_nodes(cluster: Cluster, names: Sequence[str]) -> Remedy:
         preconditions=preconditions,
         costs=(f"Giving {verb(len(names), 'it', 'them')} up {loss}",),
     )
+
+
+def _can_spare(names: Sequence[str], staying: Collection[Node]) -> bool:
+    """Tell whether only one node is lost, and the ``staying`` nodes are enough to tolerate a further failure."""
+    return len(names) == 1 and len(staying) >= MIN_FAULT_TOLERANT
 
 
 def _directories_with_new_hosts(staying: list[Node], new_hosts: list[str]) -> list[str]:

@@ -69,15 +69,18 @@ def system_bucket_missing(cluster: Cluster) -> Iterator[Finding | Gap]:
     yield from gaps
     if gaps or not streams_by_node:
         return  # a node that was not read may have the only replica of a bucket
+    for subject in _missing_bucket_subjects(cluster):
+        yield _finding(cluster, subject, streams_by_node)
 
+
+def _missing_bucket_subjects(cluster: Cluster) -> list[Subject]:
+    """Return a subject for each missing system bucket. If all are missing, the Symphony account is the only subject."""
     account = cluster.symphony_account
     existing = _stream_names_in(cluster, account)
     missing = [bucket for bucket in SYSTEM_BUCKETS if bucket not in existing]
     if len(missing) == len(SYSTEM_BUCKETS):
-        yield _finding(cluster, Subject("account", account or "symphony"), streams_by_node)
-        return
-    for bucket in missing:
-        yield _finding(cluster, Subject("stream", bucket, account), streams_by_node)
+        return [Subject("account", account or "symphony")]
+    return [Subject("stream", bucket, account) for bucket in missing]
 
 
 def _stream_names_in(cluster: Cluster, account: str | None) -> set[str]:

@@ -197,22 +197,21 @@ def _saving_remedies(
     main_nodes: tuple[str, ...],
     foreign_nodes: tuple[str, ...],
 ) -> tuple[Remedy, ...]:
-    """Choose the procedure that saves the unassigned ``streams`` on the nodes ``names``.
+    """Choose the procedure that saves the ``streams`` on the nodes ``names``, which the meta group does not know.
 
-    If the nodes have different NATS operators, the cluster keeps that of ``main_nodes``. The accounts of
-    ``foreign_nodes`` will then not exist. Both are empty if all nodes agree. The first case that applies decides:
+    If the nodes have different NATS operators, the cluster keeps the operator of ``main_nodes``. The accounts of
+    ``foreign_nodes`` will then not exist. Both are empty if all nodes agree.
 
-    1. system_account was changed: repair that change.
-    2. Only foreign nodes have the streams: give them the identity of the main nodes.
-    3. Foreign nodes and one main node have streams, and `join` can be used: keep the data of that node.
-    4. Otherwise: copy the streams, and restore them into the cluster.
+    A changed system_account is repaired before anything else. If only foreign nodes have the streams, they get the
+    identity of the main nodes. If both kinds of node have streams, `join` keeps the data of the main node, where
+    that is possible. Otherwise the streams are copied, and then restored into the cluster. A cluster is new if its
+    meta group has no streams assigned yet.
     """
     system_account_remedies = _system_account_remedies(cluster, names)
     if system_account_remedies:
         return system_account_remedies
     is_new_cluster = not Prediction(cluster).assignments
-    main_nodes_with_streams = tuple(name for name in names if name not in foreign_nodes)
-    foreign_nodes_with_streams = tuple(name for name in names if name in foreign_nodes)
+    main_nodes_with_streams, foreign_nodes_with_streams = _split_main_and_foreign(names, foreign_nodes)
     if not main_nodes_with_streams:
         return (share_identity(cluster, main_nodes, foreign_nodes),)
     if foreign_nodes_with_streams:
@@ -220,11 +219,20 @@ def _saving_remedies(
         if join is not None:
             return (join,)
         if is_new_cluster:
-            # save only the streams of the identity that is kept
+            # the accounts of the foreign nodes will not exist, so save only the streams of the main nodes
             on_main_nodes = held_by(cluster, *main_nodes_with_streams)
             main_streams = tuple(key for key in streams if key in on_main_nodes)
             return _copy_and_restore(cluster, main_nodes_with_streams, main_streams, foreign_nodes, is_new_cluster=True)
     return _copy_and_restore(cluster, names, streams, foreign_nodes, is_new_cluster=is_new_cluster)
+
+
+def _split_main_and_foreign(
+    names: tuple[str, ...], foreign_nodes: tuple[str, ...]
+) -> tuple[tuple[str, ...], tuple[str, ...]]:
+    """Split node names into those with the operator that the cluster keeps, and those among ``foreign_nodes``."""
+    main_names = tuple(name for name in names if name not in foreign_nodes)
+    foreign_names = tuple(name for name in names if name in foreign_nodes)
+    return main_names, foreign_names
 
 
 def _copy_and_restore(

@@ -34,8 +34,7 @@ class Scalings:
         """
         if remedy.action is None:
             return None
-        # only a scaling that the remedy's action performs has a goal
-        scalings = [step for step in remedy.procedure if isinstance(step, ScaleStream) and step.goal]
+        scalings = _scalings_of_action(remedy)
         for step in scalings:
             if refusal := self._plain.refusal(step):
                 # the first statement becomes the title, and the others are tasks to do first
@@ -95,3 +94,8 @@ class Scalings:
         stream = self._cluster.stream(step.account, step.stream)
         command = edit_stream(step.stream, stream.config if stream else None, "--replicas", step.replicas)
         return replace(command, account=step.account, node=step.node, heading=step.heading, discards=step.discards)
+
+
+def _scalings_of_action(remedy: Remedy) -> list[ScaleStream]:
+    """Return the scalings in a remedy's procedure that its action performs. Only these have a goal."""
+    return [step for step in remedy.procedure if isinstance(step, ScaleStream) and step.goal]

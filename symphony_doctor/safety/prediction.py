@@ -22,7 +22,7 @@ from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.command import Operation
 from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.identity import Token
-from symphony_doctor.model.jetstream import Position, UnusedStore, unlisted_accounts
+from symphony_doctor.model.jetstream import Position, StreamState, UnusedStore, unlisted_accounts
 from symphony_doctor.model.lookup import items_of, leader_views
 from symphony_doctor.model.quorum import absent_members, quorum_of
 from symphony_doctor.model.raft import peer_id
@@ -274,18 +274,27 @@ class Prediction(WholeCopies):
             yield PredictedLoss(name, Danger.STORE_CHANGE, ())
         if self.renamed.get(name):
             yield PredictedLoss(name, Danger.RENAME, self.renamed[name])
-        # The node has lost a disk that had the only copies of some streams. If the empty nodes are a majority, all
-        # streams are in danger, which is reported separately.
-        if name in self.emptied and name not in self.empty_majority:
+        if self._has_lost_only_replicas(name):
             yield PredictedLoss(name, Danger.LAST_COPY, self.emptied[name])
-        if self._is_store_gone(name, node):
-            yield PredictedLoss(name, Danger.STORE_GONE, ())
-        elif name in self.files_gone:
-            yield PredictedLoss(name, Danger.FILES_GONE, self.files_gone[name])
+        yield from self._losses_from_vanished_files(name, node)
         if contested := self._contested_streams(name):
             yield PredictedLoss(name, Danger.OTHER_HISTORY, contested)
         if name in self.separated:
             yield PredictedLoss(name, Danger.SEPARATION, ())
+
+    def _has_lost_only_replicas(self, name: str) -> bool:
+        """Tell whether a node has lost a disk that had the only replicas of some streams.
+
+        Return false if the empty nodes are a majority: all streams are in danger then, which is reported separately.
+        """
+        return name in self.emptied and name not in self.empty_majority
+
+    def _losses_from_vanished_files(self, name: str, node: Node | None) -> Iterator[PredictedLoss]:
+        """Yield a loss if a node's whole store has vanished, or else if the files of streams that it leads have."""
+        if self._is_store_gone(name, node):
+            yield PredictedLoss(name, Danger.STORE_GONE, ())
+        elif name in self.files_gone:
+            yield PredictedLoss(name, Danger.FILES_GONE, self.files_gone[name])
 
     def _is_store_gone(self, name: str, node: Node | None) -> bool:
         """Tell whether the store of a running node has vanished, or an interrupted repair of that left it stopped."""
@@ -458,9 +467,8 @@ class Prediction(WholeCopies):
         on_disk = {StreamKey(directory.account, directory.name) for directory in node.stream_directories.value}
         partly_listed_accounts = unlisted_accounts(node.stream_directories)
         streams = []
-        for state in node.jetstream.value.streams:
-            leads_file_stream = state.config.is_file and state.leader == server_name
-            if not leads_file_stream or state.account in partly_listed_accounts:
+        for state in _file_streams_led_by(server_name, node.jetstream.value.streams):
+            if state.account in partly_listed_accounts:
                 continue
             key = StreamKey(state.account, state.config.name)
             age = self._cluster.observed_at - state.created_at
@@ -540,6 +548,11 @@ class Prediction(WholeCopies):
         for name in starting:
             if name in why_unread_by_node:
                 yield name, why_unread_by_node[name]
+
+
+def _file_streams_led_by(server_name: str, streams: Iterable[StreamState]) -> list[StreamState]:
+    """Return the streams with file storage whose leader is the named server."""
+    return [state for state in streams if state.config.is_file and state.leader == server_name]
 
 
 def _preloaded_jwts(node: Node) -> frozenset[tuple[str, str]]:

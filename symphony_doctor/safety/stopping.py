@@ -115,27 +115,22 @@ class StopEffects(Struct, frozen=True):
     def is_safe(self) -> bool:
         """Tell whether the stop keeps the quorum, interrupts or loses nothing, and the nodes can come back.
 
-        Each field below lists the streams, consumers or nodes with one kind of harm. Only known harm counts, so this is
-        a proof only if ``unknown`` is empty.
+        Only known harm counts, so this is a proof only if ``unknown`` is empty.
         """
-        return self.keeps_quorum and not (
-            self.unavailable
-            or self.consumers
-            or self.dangers
-            or self.unstartable
-            or self.denied
-            or self.wrong_units
-            or self.awaited_pods
-            or self.failing_template
-            or self.without_routes
-            or self.shared_stores
-            or self.older_copies
-            or self.refused
-            or self.volatile
-            or self.loading
-            or self.lost
-            or self.stopped_consumers
+        interruptions = (self.unavailable, self.consumers, self.stopped_consumers, self.loading)
+        data_at_risk = (self.lost, self.dangers, self.volatile, self.shared_stores, self.older_copies)
+        servers_that_may_not_start = (self.unstartable, self.denied, self.wrong_units)
+        pods_that_may_not_return = (self.awaited_pods, self.failing_template)
+        routes_that_may_not_reopen = (self.without_routes, self.refused)
+        # each of these fields lists the streams, consumers or nodes with one kind of harm
+        harms = (
+            *interruptions,
+            *data_at_risk,
+            *servers_that_may_not_start,
+            *pods_that_may_not_return,
+            *routes_that_may_not_reopen,
         )
+        return self.keeps_quorum and not any(harms)
 
 
 def stopping(cluster: Cluster, names: Iterable[str], *, is_preview: bool = False) -> StopEffects:
@@ -151,7 +146,7 @@ def stopping(cluster: Cluster, names: Iterable[str], *, is_preview: bool = False
     next_start_risks = prediction.forecast(Operation.RESTART, nodes).risks
     memory_risks = holdings.lost_with(Operation.RESTART, nodes)
     risks = (*next_start_risks, *memory_risks)
-    running_targets = [node for node in cluster.nodes if node.name in nodes and not node.is_down]
+    running_targets = _not_down(cluster, nodes)
     stopping_peers = {prediction.peer(node.name) for node in running_targets}
     quorum = quorum_of(cluster)
     certainly_up, possibly_up = _peers_left(cluster, quorum, nodes)
@@ -171,16 +166,29 @@ def stopping(cluster: Cluster, names: Iterable[str], *, is_preview: bool = False
         weakened=stream_effects.weakened,
         mirrors=stream_effects.mirrors,
         consumers=tuple(weak_consumers),
-        # the losses at the next start
-        dangers=tuple(risk for risk in risks if isinstance(risk, PredictedLoss)),
+        dangers=_losses_at_next_start(risks),
         unknown=tuple(distinct_doubts),
-        # the data that exists only in the memory of these nodes
-        lost=tuple(risk for risk in risks if isinstance(risk, OnlyCopy)),
+        lost=_only_in_memory(risks),
         stopped_consumers=tuple(stopped_consumers),
         needs_second_sample=stream_effects.may_catch_up and has_one_sample,
     )
     # add the reasons why the nodes may not come back
     return _with_next_start(effects, cluster, running_targets)
+
+
+def _not_down(cluster: Cluster, names: tuple[str, ...]) -> list[Node]:
+    """Return those of the named nodes that are running, or whose state is unknown."""
+    return [node for node in cluster.nodes if node.name in names and not node.is_down]
+
+
+def _losses_at_next_start(risks: Iterable[PredictedLoss | OnlyCopy | PossibleLoss]) -> tuple[PredictedLoss, ...]:
+    """Return those risks of a stop in which the next start destroys data or makes it unreachable."""
+    return tuple(risk for risk in risks if isinstance(risk, PredictedLoss))
+
+
+def _only_in_memory(risks: Iterable[PredictedLoss | OnlyCopy | PossibleLoss]) -> tuple[OnlyCopy, ...]:
+    """Return those risks of a stop that name data which exists only in the memory of the stopped nodes."""
+    return tuple(risk for risk in risks if isinstance(risk, OnlyCopy))
 
 
 def _peers_left(cluster: Cluster, quorum: Quorum, nodes: tuple[str, ...]) -> tuple[int, int]:

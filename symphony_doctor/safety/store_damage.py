@@ -196,7 +196,7 @@ class StoreDamages:
         A refill can be judged only if the streams of all other running nodes are known.
         """
         others = [other for other in self._cluster.nodes if other is not node]
-        if unread := [other.name for other in others if other.is_up and other.name not in self._streams_by_node]:
+        if unread := self._running_with_unknown_streams(others):
             yield f"the streams of {join_names(unread)} are unknown"
         if damage.is_meta_torn:
             yield from self._reasons_against_meta_refill(node, others)
@@ -206,6 +206,10 @@ class StoreDamages:
                 continue
             if reason := self._reason_against_stream_refill(node, stream, torn):
                 yield reason
+
+    def _running_with_unknown_streams(self, nodes: list[Node]) -> list[str]:
+        """Return the names of the running nodes whose streams neither their disk nor their server has listed."""
+        return [node.name for node in nodes if node.is_up and node.name not in self._streams_by_node]
 
     def _reasons_against_meta_refill(self, node: Node, others: list[Node]) -> Iterator[str]:
         """Yield each reason why the ``others`` cannot refill the damaged meta group state of a node.

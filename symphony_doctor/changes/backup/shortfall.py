@@ -60,13 +60,14 @@ async def require_messages(saved: SavedStream, backup: Backup, loaded: StreamInf
     """
     state = loaded.state
     now = datetime.fromisoformat(loaded.ts) if loaded.ts else datetime.now(UTC)
-    is_mirror_ahead = saved.config.get("mirror") and state.last_seq > saved.last_seq
+    is_mirror_ahead = _is_mirror_ahead(saved, state)
     if saved.archive is None or is_mirror_ahead:
         return state.messages, []
 
     required = saved.messages
     expired = 0
-    # a server can remove expired messages just after it has confirmed the restore
+    # Reading the archive is slow, so do it only to explain missing messages, or to count the expired ones of a small
+    # stream. The server's count can still include these: it may remove them just after it has confirmed the restore.
     has_expired_messages = has_expired(saved, backup, now)
     should_count_expired = has_expired_messages and saved.bytes <= _SMALL_STREAM_BYTES
     if state.messages < required or should_count_expired:
@@ -80,6 +81,11 @@ async def require_messages(saved: SavedStream, backup: Backup, loaded: StreamInf
     if has_expired_messages:
         return state.messages, ["some of the saved messages had expired"]
     return state.messages, []
+
+
+def _is_mirror_ahead(saved: SavedStream, loaded: StreamContents) -> bool:
+    """Tell whether a loaded stream is a mirror that has already copied messages newer than the saved ones."""
+    return bool(saved.config.get("mirror")) and loaded.last_seq > saved.last_seq
 
 
 def _require_count(saved: SavedStream, state: StreamContents, required: int) -> None:
@@ -136,11 +142,19 @@ def _count_required_and_expired(
                 survivors_by_subject.clear()
             survivors_by_subject[message.name] = 1 if rollup else survivors_by_subject[message.name] + 1
 
-    if saved.has_exact_counts:
-        required = saved.messages - expired - consumed
-    else:
-        required = _count_within_history(saved, survivors_by_subject)
-    return max(0, min(required, saved.messages)), expired
+    return _required_count(saved, expired + consumed, survivors_by_subject), expired
+
+
+def _required_count(saved: SavedStream, dropped: int, survivors_by_subject: Counter[bytes]) -> int:
+    """Return how many messages a restored stream must have, which is never more than the saved count.
+
+    If the saved count is exact, subtract the expired and consumed messages, which the server has ``dropped``.
+    Otherwise rely on ``survivors_by_subject``, the messages in the archive that survive the loading.
+    """
+    required = (
+        saved.messages - dropped if saved.has_exact_counts else _count_within_history(saved, survivors_by_subject)
+    )
+    return max(0, min(required, saved.messages))
 
 
 def _count_within_history(saved: SavedStream, count_by_subject: Counter[bytes]) -> int:

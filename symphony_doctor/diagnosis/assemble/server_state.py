@@ -138,9 +138,10 @@ def server_state_of(
     # Step 1: if no connection could be tried, only the process and the log can show that the server is down.
     is_out_of_reach = _is_out_of_reach(node, route_probes) and server_name not in servers_with_working_route
     if not scope.network or is_out_of_reach:
-        return down_without_process or _down_if_log_ends_fatally(node) or _why_unasked(node, scope)
+        return down_without_process or _state_by_log_alone(node, scope)
 
-    # Step 2: routes can show that the server is up. If the node has no process, they must lead to another server.
+    # Step 2: routes can show that the server is up. Skip this for a node without a process: whatever answers at its
+    # route address is then another server.
     failures = _failed_connections(node, route_probes)
     if down_without_process is None:
         servers_with_route = servers_with_working_route if failures else routed_servers
@@ -148,7 +149,8 @@ def server_state_of(
         if up_by_routes is not None:
             return up_by_routes
 
-    # Step 3: decide between down and unknown. An interrupted or timed-out connection leaves that open.
+    # Step 3: nothing shows that the server is up, so it is down or its state is unknown. If a connection was
+    # interrupted or has timed out, the state stays unknown.
     if (inconclusive := _inconclusive_failure(node, failures)) is not None:
         return inconclusive
     if down_without_process is not None and not _hangs(failures):
@@ -156,6 +158,11 @@ def server_state_of(
     return _state_by_failures(
         node, route_probes, scope, are_routes_unknown=are_routes_unknown, does_any_server_answer=does_any_server_answer
     )
+
+
+def _state_by_log_alone(node: Node, scope: RunScope) -> Evidence[Running]:
+    """Return "down" if the log of a server that was not contacted ends fatally, or else why it was not contacted."""
+    return _down_if_log_ends_fatally(node) or _why_unasked(node, scope)
 
 
 def _failed_connections(node: Node, route_probes: list[Evidence[RouteGreeting]]) -> list[Missing]:

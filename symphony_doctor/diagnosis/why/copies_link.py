@@ -288,23 +288,32 @@ def _compare_mirrors(context: RequestContext, last: Revision) -> Iterator[Note]:
     unproven_names = []
     for mirror in mirrors:
         state = retention.led_state(mirror)
-        has_reached_revision = state is not None and state.last_sequence >= last.sequence
-        if has_reached_revision:
-            continue
+        if state is not None and state.last_sequence >= last.sequence:
+            continue  # this mirror has reached the revision
         name = f"{mirror.name} of account {context.account_name(mirror.account)}"
         if state is not None and _should_have_revision(context, mirror, last):
             lagging_names.append(name)
         else:
             unproven_names.append(name)
+    yield from _mirror_notes(context, last, lagging_names, unproven_names, len(mirrors))
 
+
+def _mirror_notes(
+    context: RequestContext, last: Revision, lagging_names: list[str], unproven_names: list[str], mirror_count: int
+) -> Iterator[Note]:
+    """Yield the notes on whether a bucket's mirrors have ``last``, the last revision of a key. The worst case decides.
+
+    A lagging mirror should have the revision by now, but lacks it. An unproven mirror has an unknown state, or may
+    lack the revision for a good reason: it has a filter, or has not had the time to copy it.
+    """
     if lagging_names:
         names = first_few(lagging_names, 2)
         title = f"Revision {last.sequence} of {label_of(context)} has not reached the mirror {names}"
         yield possible_cause(title, "Ask again with --account and --stream of the mirror, to examine its connection")
     elif unproven_names:
         yield unchecked_note(f"the mirror {first_few(unproven_names, 2)} is not known to have revision {last.sequence}")
-    elif mirrors:
-        yield Note(f"sequence {last.sequence} was reached by {plural(len(mirrors), 'mirror')}")
+    elif mirror_count:
+        yield Note(f"sequence {last.sequence} was reached by {plural(mirror_count, 'mirror')}")
         yield unchecked_note("its mirrors were not asked for it; use --as with a user of the mirror's account")
 
 

@@ -504,8 +504,11 @@ class LogDigest:
     ) -> None:
         """Count a line for its event, and remember it as the event's last line. An event sums up equal lines.
 
-        ``total`` counts all its lines, and ``count`` those of the present episode. A new episode begins after a long
-        pause, and for a route error also when the routes have reconnected since.
+        ``total`` counts all its lines, and ``count`` those of the present episode, which is a series of lines
+        without a long pause. For a route error, a new episode also begins when the routes have reconnected since its
+        last line.
+
+        The lines about one lost route count only once. The times of the latest such losses are kept.
         """
         event = _counter_for(service, key)
         pause = logged_at - event.last_at if logged_at is not None and event.last_at is not None else 0.0

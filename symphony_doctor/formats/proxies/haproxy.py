@@ -47,6 +47,32 @@ def parse(data: bytes, path: str, redact: Redact) -> Balancing:
     return _Reader(sections, redact).read(conditions)
 
 
+def _is_rule_for_handshake_header(line: HaproxyLine) -> bool:
+    """Tell whether a line is ``http-request ACTION HEADER [VALUE] [CONDITION]`` for a WebSocket handshake header."""
+    return line.starts("http-request") and line.word(2).lower() in _HANDSHAKE_HEADERS
+
+
+def _may_change_header(rule: HaproxyLine) -> bool:
+    """Tell whether a rule for a handshake header can delete or alter that header.
+
+    A rule is harmless if it sets the value that the header has in a handshake anyway.
+    """
+    action = rule.word(1)
+    header = rule.word(2).lower()
+    if action == "set-header" and rule.word(3).lower() == _HANDSHAKE_HEADERS[header]:
+        return False
+    return action in {"del-header", "set-header", "replace-header", "replace-value"}
+
+
+def _always_changes_header(rule: HaproxyLine) -> bool:
+    """Tell whether a rule deletes a header or sets it to a fixed value, in every request.
+
+    "if" or "unless" make a rule conditional, and "%" in its value begins a variable.
+    """
+    is_certain = _CONDITIONS.isdisjoint(rule.words) and "%" not in rule.word(3)
+    return rule.word(1) in {"del-header", "set-header"} and is_certain
+
+
 class _Reader:
     """Reader that turns backends into pools and frontends into forwardings. A ``listen`` section is both."""
 
@@ -247,22 +273,15 @@ class _Reader:
         """
         blockers: list[HandshakeBlocker] = []
         undecided: Missing | None = None
-        for line in lines:
-            # a rule is: http-request ACTION HEADER [VALUE] [CONDITION]
+        for line in filter(_is_rule_for_handshake_header, lines):
             header = line.word(2).lower()
-            if not line.starts("http-request") or header not in _HANDSHAKE_HEADERS:
-                continue
-            action = line.word(1)
-            value = line.word(3).lower()
             shown = self._rule_without_condition(line)
-            if action == "set-header" and value == _HANDSHAKE_HEADERS[header]:
-                continue  # it sets the value that a handshake has anyway
-            # "if" or "unless" make the rule conditional, and "%" begins a variable
-            is_certain = _CONDITIONS.isdisjoint(line.words) and "%" not in value
-            if action in {"del-header", "set-header"} and is_certain:
+            if not _may_change_header(line):
+                continue
+            if _always_changes_header(line):
                 expected = f"the header {header.capitalize()} unchanged from the client"
                 blockers.append(HandshakeBlocker(line.where, expected, shown))
-            elif action in {"del-header", "set-header", "replace-header", "replace-value"}:
+            else:
                 undecided = _unknown(line.where, f"{shown}: its effect on a handshake")
         if undecided is not None and not blockers:
             return undecided

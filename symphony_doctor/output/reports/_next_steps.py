@@ -158,25 +158,29 @@ def _has_commands(reported: ReportedFinding) -> bool:
 def _other_ways_to_see_more(report: Report) -> Iterator[NextStep]:
     """Yield advice on how to complete a partial report, when no command from this machine can collect more.
 
-    Yield nothing if the report has problems, unless all nodes are down.
+    If the report has problems, their remedies come first, so yield nothing. The exception is a cluster on hosts whose
+    nodes are all down.
     """
     are_pods = any(node.is_pod for node in report.nodes)
-    unread_hosts = [] if are_pods else [node.name for node in report.nodes if "files" not in node.sources]
     are_all_down = len(down_nodes(report)) == len(report.nodes)
     if are_all_down and not are_pods:
         yield NextStep("To see the rest, run the doctor as root on another node.")
-    elif _has_problems(report):
-        return  # their remedies come first
-    elif report.is_narrowed:
-        yield NextStep("To see the rest, diagnose without --select and --ignore.")
-    elif report.credentials_command:
-        yield NextStep("To see more, with one restart of a node", shell_line(*report.credentials_command))
-    elif unread_hosts:
-        yield NextStep(f"To see the rest, run the doctor as root on {listing(unread_hosts, 3)}.")
-    elif report.is_unproven or report.is_interrupted:
-        yield NextStep("To see what could not be read, add -v.")
-    else:
-        yield NextStep("To see more, the doctor needs system-account credentials or a monitoring port.")
+    elif not _has_problems(report):
+        unread_hosts = [] if are_pods else [node.name for node in report.nodes if "files" not in node.sources]
+        yield _advice_to_see_more(report, unread_hosts)
+
+
+def _advice_to_see_more(report: Report, unread_hosts: list[str]) -> NextStep:
+    """Return the first advice that applies to a partial report. ``unread_hosts`` are nodes whose files are unread."""
+    if report.is_narrowed:
+        return NextStep("To see the rest, diagnose without --select and --ignore.")
+    if report.credentials_command:
+        return NextStep("To see more, with one restart of a node", shell_line(*report.credentials_command))
+    if unread_hosts:
+        return NextStep(f"To see the rest, run the doctor as root on {listing(unread_hosts, 3)}.")
+    if report.is_unproven or report.is_interrupted:
+        return NextStep("To see what could not be read, add -v.")
+    return NextStep("To see more, the doctor needs system-account credentials or a monitoring port.")
 
 
 def _has_problems(report: Report) -> bool:

@@ -213,9 +213,13 @@ class _OpenParts(Struct):
 def _open_parts(
     paths: tuple[Path, ...], files: LogFiles, deadline: Deadline, since: float | None, stack: ExitStack
 ) -> _OpenParts | Missing:
-    """Open the files of a log, the newest first, until the budget is used up or the time ``since`` is reached.
+    """Open the files of a log, the newest first, and select the part of each that will be read.
 
-    Return the reason if the newest file exists and cannot be read, or if no file can. ``stack`` closes the files.
+    Without ``since``, select the ends of the files until they fill the budget of bytes. With it, select whole files
+    until they reach back to that time. The result is marked as truncated if any file, or a part of one, is left out.
+
+    Return the reason instead if the newest file exists and cannot be read, or if no file can. ``stack`` closes the
+    files.
     """
     opened = _OpenParts()
     identities: set[tuple[int, int]] = set()

@@ -225,13 +225,20 @@ async def with_states(
     # if the doctor does not use the network, it does not notice a running server.
     if are_servers_unqueried or is_changing or is_stopped:
         await stores.reconcile_listings(may_add=are_servers_unqueried)
-    # Add the evidence of lost or endangered data: streams that no meta group knows, single replicas that came back
-    # empty, and old messages of interest streams, which a replica in a newer store may lack.
+    await _add_evidence_of_loss(stores, is_stopped=is_stopped, are_servers_unqueried=are_servers_unqueried)
+    return stores.nodes
+
+
+async def _add_evidence_of_loss(stores: _StoreStates, *, is_stopped: bool, are_servers_unqueried: bool) -> None:
+    """Add to the ``stores`` what shows lost or endangered data.
+
+    That is the streams that no meta group knows, and the single replicas that came back empty. If running servers
+    cannot be queried, it is also the oldest messages of interest streams, which a replica in a newer store may lack.
+    """
     await stores.add_unassigned_streams(is_stopped=is_stopped)
     await stores.add_recreated_streams()
     if are_servers_unqueried:
         await stores.add_oldest_interest_messages()
-    return stores.nodes
 
 
 class _StoreStates:
