@@ -479,11 +479,13 @@ def _missing_jwt_finding(
         title = f"No resolver has the JWT of account {name}"
         cause = "The account was deleted, or its JWT has expired or was lost."
 
-    is_refused = bool(expiry_text or deleted_jwt)
-    refuse = "refuse" if is_refused else "may refuse"
-    logins_fail = Claim(ClaimKind.LOGIN_FAILS, tuple(sorted(counts_by_node)), (account,))
-    running_nodes = tuple(node.name for node in cluster.nodes if not node.is_down)
-    store_paths = {node.name: node.store.value.path for node in cluster.nodes if isinstance(node.store, Seen)}
+    claims: tuple[Claim, ...] = ()
+    refuse = "may refuse"
+    if expiry_text or deleted_jwt:
+        claims = (Claim(ClaimKind.LOGIN_FAILS, tuple(sorted(counts_by_node)), (account,)),)
+        refuse = "refuse"
+    running_nodes = _names_of_nodes_not_down(cluster)
+    store_paths = _store_paths_by_node(cluster)
     return node_finding(
         title=title,
         detail=f"{cause} The servers {refuse} its users. After the next restart, they will not load its streams.",
@@ -493,8 +495,18 @@ def _missing_jwt_finding(
             for node, count in sorted(counts_by_node.items())
         ),
         remedies=_remedies(cluster, inventory, account, store_paths, running_nodes, deleted_jwt),
-        claims=(logins_fail,) if is_refused else (),
+        claims=claims,
     )
+
+
+def _names_of_nodes_not_down(cluster: Cluster) -> tuple[str, ...]:
+    """Return the names of the nodes that run, or whose state is unknown."""
+    return tuple(node.name for node in cluster.nodes if not node.is_down)
+
+
+def _store_paths_by_node(cluster: Cluster) -> dict[str, str]:
+    """Return the path of the JetStream store of each node whose store was read."""
+    return {node.name: node.store.value.path for node in cluster.nodes if isinstance(node.store, Seen)}
 
 
 def _token_of(deleted_jwt: _DeletedJwt | None) -> Token | None:

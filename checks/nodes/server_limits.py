@@ -215,10 +215,8 @@ def disk_stalled(cluster: Cluster, *, least_percent: float = 30.0) -> Iterator[F
         yield Gap(None, _NOT_HERE)
     for name, seen in sorted(disk_waits.items()):
         waits = seen.value
-        node = cluster.node(name)
         has_blocked_threads = bool(waits.waiting)
-        # high pressure does not count while the server still loads its streams after a start
-        has_high_pressure = waits.percent >= least_percent and node is not None and not node.loading
+        has_high_pressure = _has_high_disk_pressure(cluster.node(name), waits.percent, least_percent)
         if not has_blocked_threads and not has_high_pressure:
             continue
         evidence = []
@@ -242,6 +240,14 @@ def disk_stalled(cluster: Cluster, *, least_percent: float = 30.0) -> Iterator[F
             # a few waiting threads may only be writing a large file; None keeps the default severity, an error
             severity=None if waits.waiting >= _MIN_STALLED_THREADS else Severity.WARNING,
         )
+
+
+def _has_high_disk_pressure(node: Node | None, percent: float, least_percent: float) -> bool:
+    """Tell whether a server has waited for its disk for too large a share of the last minute, given in ``percent``.
+
+    The share does not count while the server still loads its streams after a start.
+    """
+    return percent >= least_percent and node is not None and not node.loading
 
 
 @check(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Final
 
 import click
@@ -37,25 +38,32 @@ def hide_options(command: click.Command, *names: str) -> None:
             parameter.hidden = True
 
 
+def _parameters_named(parameters: list[click.Parameter], names: Iterable[str]) -> list[click.Parameter]:
+    """Return the parameters that have one of the ``names``, in the order of those names."""
+    members: list[click.Parameter] = []
+    for name in names:
+        members += [parameter for parameter in parameters if parameter.name == name]
+    return members
+
+
+def _write_section(
+    ctx: click.Context, formatter: click.HelpFormatter, title: str, parameters: list[click.Parameter]
+) -> None:
+    """Write the help of some options under a title; nothing if there are only arguments and hidden options."""
+    records = [parameter.get_help_record(ctx) for parameter in parameters]
+    if visible := [record for record in records if record is not None]:
+        with formatter.section(title):
+            formatter.write_dl(visible)
+
+
 class _GroupedHelp(click.Command):
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """Write each group that is not empty, then the options without a group."""
-
-        def write_section(title: str, parameters: list[click.Parameter]) -> None:
-            # arguments and hidden options have no record
-            records = [parameter.get_help_record(ctx) for parameter in parameters]
-            if visible := [record for record in records if record is not None]:
-                with formatter.section(title):
-                    formatter.write_dl(visible)
-
         ungrouped = list(self.get_params(ctx))
         for title, names in GROUPS.items():
-            members: list[click.Parameter] = []
-            for name in names:
-                members += [parameter for parameter in ungrouped if parameter.name == name]
-            write_section(title, members)
+            _write_section(ctx, formatter, title, _parameters_named(ungrouped, names))
             ungrouped = [parameter for parameter in ungrouped if parameter.name not in names]
-        write_section("Other options", ungrouped)
+        _write_section(ctx, formatter, "Other options", ungrouped)
 
 
 class GroupedGroup(_GroupedHelp, SuggestingGroup):

@@ -41,36 +41,51 @@ def _custom_settings(config: StreamConfig) -> set[str] | None:
     also ``None`` for a stream that the command does not accept as a bucket.
     """
     bucket = config.name.removeprefix("KV_")
-    # the kv command refuses names that the server accepts
+    # the kv command refuses some names that the server accepts
     has_bucket_name = bucket != config.name and _BUCKET.fullmatch(bucket)
     if not has_bucket_name or config.sources:
         return None
+    always_written = _written_by_kv_edit(config, bucket)
+    if config.mirror and _would_change_mirror(config, always_written):
+        return None
+    custom = _differing_settings(config, always_written | _DEFAULTS)
+    return custom if _can_kv_edit_keep(custom, config) else None
 
-    settings = config.shown
-    # what `nats kv edit` writes in any case, as JSON text by the dotted path of the setting
-    always_written = _OF_EVERY_BUCKET | {
+
+def _written_by_kv_edit(config: StreamConfig, bucket: str) -> dict[str, str]:
+    """Return the settings that `nats kv edit` writes for a bucket in any case, as JSON text by their dotted path."""
+    settings = _OF_EVERY_BUCKET | {
         "subjects.0": f'"$KV.{bucket}.>"',
         "duplicate_window": str(min(retention.limit(config, "max_age"), _TWO_MINUTES)),
     }
     if config.mirror:
         origin_bucket = config.mirror.removeprefix("KV_")
-        always_written |= {"mirror.name": f'"KV_{origin_bucket}"', "mirror_direct": "true"}
-        required_paths = ("mirror_direct", *_OF_EVERY_BUCKET)
-        would_change_mirror = any(settings.get(path) != always_written[path] for path in required_paths)
-        if would_change_mirror:
-            return None
+        settings |= {"mirror.name": f'"KV_{origin_bucket}"', "mirror_direct": "true"}
+    return settings
 
-    of_new_bucket = always_written | _DEFAULTS
-    custom = set()
-    for path, value in settings.items():
+
+def _would_change_mirror(config: StreamConfig, always_written: dict[str, str]) -> bool:
+    """Tell whether a mirror lacks ``mirror_direct`` or a setting of every bucket, which `nats kv edit` would write."""
+    settings = config.shown
+    return any(settings.get(path) != always_written[path] for path in ("mirror_direct", *_OF_EVERY_BUCKET))
+
+
+def _differing_settings(config: StreamConfig, of_new_bucket: dict[str, str]) -> set[str]:
+    """Return the top-level keys in which a stream differs from a new bucket, apart from name, storage and replicas."""
+    keys = set()
+    for path, value in config.shown.items():
         if path not in {"name", "storage", "num_replicas"} and value != of_new_bucket.get(path):
             top_level_key, _, _ = path.partition(".")
-            custom.add(top_level_key)
+            keys.add(top_level_key)
+    return keys
+
+
+def _can_kv_edit_keep(custom: set[str], config: StreamConfig) -> bool:
+    """Tell whether `nats kv edit` can keep all ``custom`` settings of a bucket. It accepts only a limited history."""
     has_custom_history = "max_msgs_per_subject" in custom
-    is_history_too_long = has_custom_history and retention.limit(config, "max_msgs_per_subject") > _MAX_HISTORY
-    if is_history_too_long or not custom <= _PRESERVED_SETTINGS:
-        return None
-    return custom
+    if has_custom_history and retention.limit(config, "max_msgs_per_subject") > _MAX_HISTORY:
+        return False
+    return custom <= _PRESERVED_SETTINGS
 
 
 def is_plain_bucket(config: StreamConfig) -> bool:

@@ -154,23 +154,31 @@ class _TrustEvidence:
     def routes_refuse(self, node: Node, chain: Chain) -> bool:
         """Tell whether the other nodes refuse the chain of a node's route certificate.
 
-        Their CA files decide, and one that accepts the chain is enough. If none of them was read, the node's own CA
-        file stands in for them, and without that the CAs that the doctor trusts.
+        Their CA files decide, and one that accepts the chain is enough. If no CA file was read at all, the CAs that the
+        doctor trusts decide.
         """
-        own_ca_file = self._ca_files.get(node.name)
-        ca_files = [ca_file for name, ca_file in self._ca_files.items() if name != node.name]
-        if not ca_files and own_ca_file is not None:
-            ca_files = [own_ca_file]
+        ca_files = self._ca_files_of_peers(node)
         if not ca_files:
             return _doctor_refuses(chain, [peer_chain for _, peer_chain in self._route_chains])
         if _any_accepts(ca_files, chain):
             return False
-        if own_ca_file is not None:
+        if node.name in self._ca_files:
             return True
         # The node's own CA file is unknown, and the files that were read may themselves be wrong. So blame the chain
         # only if those files accept most nodes, or if the chain is known to end at an intermediate CA.
-        accepted_nodes = {name for name, peer_chain in self._route_chains if _any_accepts(ca_files, peer_chain)}
-        return len(accepted_nodes) >= self._majority or self.is_intermediate(chain)
+        return self._accept_most_nodes(ca_files) or self.is_intermediate(chain)
+
+    def _ca_files_of_peers(self, node: Node) -> list[RouteTrust]:
+        """Return the CA files of the other nodes. If none of them was read, the node's own file stands in for them."""
+        ca_files = [ca_file for name, ca_file in self._ca_files.items() if name != node.name]
+        if not ca_files and node.name in self._ca_files:
+            return [self._ca_files[node.name]]
+        return ca_files
+
+    def _accept_most_nodes(self, ca_files: list[RouteTrust]) -> bool:
+        """Tell whether a majority of the nodes has a route certificate that one of the CA files accepts."""
+        accepted_nodes = {name for name, chain in self._route_chains if _any_accepts(ca_files, chain)}
+        return len(accepted_nodes) >= self._majority
 
     def clients_refuse(self, node: Node, port: Port, chain: Chain) -> bool:
         """Tell whether clients refuse the certificate chain of a node's port.

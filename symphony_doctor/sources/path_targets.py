@@ -239,7 +239,15 @@ def _frontend_target(
     # a listener that forwards plain TCP to the WebSocket ports shows its clients the TLS of the nodes
     has_tls = listener.tls or _shows_tls_of_nodes(cluster, frontend)
     endpoint = ClientEndpoint(_PROTOCOLS[service], name, listener.port, has_tls, path)
-    # the name does not make a valid URL
+    return _target_at(endpoint, name, address, is_here=is_here)
+
+
+def _target_at(endpoint: ClientEndpoint, name: str, address: str, *, is_here: bool) -> ClientTarget | None:
+    """Return the target that tests a load balancer's endpoint; ``None`` if its host ``name`` makes no valid URL.
+
+    The test connects to ``address``. If the load balancer runs on another machine, and the endpoint cannot be reached
+    from outside that machine, the target asks for ``--url`` instead.
+    """
     if name and parse_endpoint(endpoint.url) is None:
         return None
     if not is_here and not _is_reachable_from_other_machines(name, address):

@@ -201,13 +201,23 @@ async def diagnose_with_snapshot(
         if waiting.ends_early(report, cluster, deadline - now()):
             return report, cluster
         cpu_seconds = time.process_time() - cpu_time_before
-        remaining_seconds = max(0.0, deadline - now())
-        pause = min(pause_after(cpu_seconds, _PAUSE_SECONDS), remaining_seconds)
-        if not stoppable:
-            await asyncio.sleep(pause)
-        elif await pause_or_stop(pause):
+        was_interrupted = await _pause_between_rounds(cpu_seconds, deadline, stoppable=stoppable)
+        if was_interrupted:
             print_interrupted()
             return replace(report, is_interrupted=True), cluster
+
+
+async def _pause_between_rounds(cpu_seconds: float, deadline: float, *, stoppable: bool) -> bool:
+    """Pause before the next diagnosis, and return whether Ctrl-C has ended the pause, which needs ``stoppable``.
+
+    The pause depends on the ``cpu_seconds`` that the last diagnosis took, and ends at the ``deadline`` at the latest.
+    """
+    remaining_seconds = max(0.0, deadline - now())
+    pause = min(pause_after(cpu_seconds, _PAUSE_SECONDS), remaining_seconds)
+    if stoppable:
+        return await pause_or_stop(pause)
+    await asyncio.sleep(pause)
+    return False
 
 
 def _codes_without_findings(checks: Iterable[Check], report: Report | None) -> set[str]:
@@ -378,9 +388,7 @@ def _system_login_options(request: Request, cluster: Cluster) -> tuple[str, ...]
     Skip those whose login failed or led to an ordinary account. Return nothing if the first suitable ones are not in a
     file: a password or a token must not be printed.
     """
-    unsuitable = {
-        access.source for access in cluster.access if access.failure or access.means is Means.ACCOUNT_CREDENTIALS
-    }
+    unsuitable = _labels_without_system_access(cluster)
     for credentials in (request.credentials, *request.further_credentials):
         if credentials is None or credentials.label in unsuitable:
             continue
@@ -390,6 +398,11 @@ def _system_login_options(request: Request, cluster: Cluster) -> tuple[str, ...]
             return ("--nkey", str(credentials.nkey_file.absolute()))
         return ()
     return ()
+
+
+def _labels_without_system_access(cluster: Cluster) -> set[str]:
+    """Return the labels of the credentials whose login failed, or led to an ordinary account."""
+    return {access.source for access in cluster.access if access.failure or access.means is Means.ACCOUNT_CREDENTIALS}
 
 
 def _account_login_options(request: Request) -> dict[str, tuple[str, ...]]:

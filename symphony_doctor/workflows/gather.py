@@ -80,19 +80,22 @@ async def gather(
 def _require_ports(snapshot: Snapshot) -> None:
     """Raise ``NoEvidenceError`` if this machine reaches no port of the nodes, and so could not check a change.
 
-    Only a command's first snapshot is tested: a change that has begun is not refused.
+    Only the first snapshot of a command is tested, because a change that has begun must not be refused halfway.
     """
-    # ``cut_off`` is set if this command has reached no port of any node, because SSH does not forward connections
     tunnels = current_tunnels()
     if tunnels is None or tunnels.has_begun_change:
         return
-    instances = [files.instance for files in snapshot.observations if isinstance(files, NodeFiles)]
-    # the closed ports of stopped servers do not show a firewall
-    are_stopped = all(isinstance(instance, Seen) and instance.value.is_running is False for instance in instances)
-    if tunnels.cut_off is not None and not are_stopped:
+    # ``cut_off`` is set if this command has reached no port of any node, and SSH does not forward connections
+    if tunnels.cut_off is not None and not _are_all_servers_stopped(snapshot):
         raise NoEvidenceError("cannot check a change from this machine. Nothing was changed")
     # the first snapshot has passed, so the later ones of this command are not tested
     tunnels.has_begun_change = True
+
+
+def _are_all_servers_stopped(snapshot: Snapshot) -> bool:
+    """Tell whether every node's server is known to be stopped. Closed ports are then no sign of a firewall."""
+    instances = [files.instance for files in snapshot.observations if isinstance(files, NodeFiles)]
+    return all(isinstance(instance, Seen) and instance.value.is_running is False for instance in instances)
 
 
 def _extend_timeouts(request: Request, snapshot: Snapshot, hosts: NodeHosts) -> set[str]:
@@ -110,7 +113,7 @@ def _extend_timeouts(request: Request, snapshot: Snapshot, hosts: NodeHosts) -> 
             continue
         place = files.directory
         reason = timeout_in(files)
-        has_answered = place in hosts.addresses or isinstance(files.nats_config, Seen)
+        has_answered = _has_host_responded(files, hosts)
         if reason is not None:
             is_extended = slow_reads.extend(place, request.seconds, reason, has_answered=has_answered)
             if is_extended:
@@ -118,6 +121,11 @@ def _extend_timeouts(request: Request, snapshot: Snapshot, hosts: NodeHosts) -> 
         elif has_answered:
             slow_reads.note_success(place)
     return places
+
+
+def _has_host_responded(files: NodeFiles, hosts: NodeHosts) -> bool:
+    """Tell whether a node's host has responded at all: its addresses are known, or its nats.config was read."""
+    return files.directory in hosts.addresses or isinstance(files.nats_config, Seen)
 
 
 async def _take_snapshot(

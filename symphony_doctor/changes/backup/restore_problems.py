@@ -53,27 +53,37 @@ def find_restore_problem(
         return "", ""
     if thread_time() > deadline:
         return "", ""
-    # For a server before 2.15, the doctor can write this format itself, by reading message after message. The restore
-    # then publishes each message again
+    with suppress(OSError, ValueError, KeyError), backup.open(saved.archive) as file:
+        return _check_messages(saved, Archive(file), max_payload, deadline)
+    # this is reached only after a suppressed error
+    return f"its archive cannot be read. Run {doctor_command('backup verify --restore-test')}", ""
+
+
+def _check_messages(saved: SavedStream, archive: Archive, max_payload: float, deadline: float) -> tuple[str, str]:
+    """Read an archive, and return why a server would refuse a message, or else how a restore would change messages.
+
+    The other text of the pair is empty. Reading ends at the first refused message, or when the thread's CPU time passes
+    the ``deadline``.
+
+    On a server before NATS 2.15, the doctor can save a stream by reading one message after another. A restore then
+    replays the stream: it publishes each message again, and may have to change its headers for that.
+    """
     is_replayed = saved.method == "messages"
     replay_config = saved.config if is_replayed else {}
     warning = ""
-    with suppress(OSError, ValueError, KeyError), backup.open(saved.archive) as file:
-        for message, published_headers, _ in as_published(replay_config, Archive(file), saved.saved_at):
-            # 0 without a Nats-TTL header, and ``None`` if the header is invalid
-            ttl = message.ttl
-            if refusal := _message_refusal(saved, message, max_payload, has_valid_ttl=ttl is not None):
-                return refusal, ""
-            has_finite_ttl = ttl is not None and 0 < ttl < math.inf
-            if is_replayed and published_headers != message.headers:
-                warning = "before NATS 2.15, a restore changes Nats- headers; schedules do not fire. Use file storage"
-            elif has_finite_ttl and not saved.config.get("allow_msg_ttl"):
-                warning = "a restore drops messages whose Nats-TTL is over, although the stream keeps them"
-            if thread_time() > deadline:
-                break
-        return "", warning
-    # this is reached only after a suppressed error
-    return f"its archive cannot be read. Run {doctor_command('backup verify --restore-test')}", ""
+    for message, published_headers, _ in as_published(replay_config, archive, saved.saved_at):
+        # 0 without a Nats-TTL header, and ``None`` if the header is invalid
+        ttl = message.ttl
+        if refusal := _message_refusal(saved, message, max_payload, has_valid_ttl=ttl is not None):
+            return refusal, ""
+        has_finite_ttl = ttl is not None and 0 < ttl < math.inf
+        if is_replayed and published_headers != message.headers:
+            warning = "before NATS 2.15, a restore changes Nats- headers; schedules do not fire. Use file storage"
+        elif has_finite_ttl and not saved.config.get("allow_msg_ttl"):
+            warning = "a restore drops messages whose Nats-TTL is over, although the stream keeps them"
+        if thread_time() > deadline:
+            break
+    return "", warning
 
 
 def _message_refusal(saved: SavedStream, message: ArchiveEntry, max_payload: float, *, has_valid_ttl: bool) -> str:
@@ -129,7 +139,7 @@ def _check_archives(backup: Backup, earlier: list[Backup]) -> Iterator[tuple[Sav
     """
     manifest = backup.manifest
     max_payload = manifest.limits.get("max_payload", math.inf)
-    was_limit_lowered = any(older.manifest.limits.get("max_payload", 0) > max_payload for older in earlier)
+    was_limit_lowered = _had_higher_max_payload(earlier, max_payload)
     warned_before = _streams_with_warnings(earlier)
     backup_seconds = (manifest.finished_at - manifest.started_at).total_seconds()
     shared_deadline = thread_time() + 0.2 + backup_seconds / 20
@@ -139,9 +149,26 @@ def _check_archives(backup: Backup, earlier: list[Backup]) -> Iterator[tuple[Sav
         deadline = math.inf if is_suspect else shared_deadline
         payload_limit = _payload_limit(backup, saved, max_payload)
         refusal, warning = find_restore_problem(backup, saved, payload_limit, deadline)
-        can_have_oversized_message = bool(saved.config.get("sources")) and saved.bytes > max_payload
-        needs_restore_test = can_have_oversized_message and thread_time() > deadline
+        needs_restore_test = _can_have_oversized_message(saved, max_payload) and thread_time() > deadline
         yield saved, refusal or warning, needs_restore_test
+
+
+def _had_higher_max_payload(backups: list[Backup], max_payload: float) -> bool:
+    """Tell whether the servers accepted larger messages at the time of any of the backups. Streams may keep those."""
+    return any(backup.manifest.limits.get("max_payload", 0) > max_payload for backup in backups)
+
+
+def _can_have_oversized_message(saved: SavedStream, max_payload: float) -> bool:
+    """Tell whether a stream can have a message above ``max_payload``, because its sources add a header to each one."""
+    return bool(saved.config.get("sources")) and saved.bytes > max_payload
+
+
+def _unlimited_nodes(room: Room) -> list[NodeRoom]:
+    """Return the nodes of ``room`` with unlimited space. If a stream does not fit on them, its account is the cause."""
+    return [
+        NodeRoom(name=node.name, file=Space(UNLIMITED), memory=Space(UNLIMITED), version=node.version)
+        for node in room.nodes
+    ]
 
 
 def _streams_with_warnings(backups: list[Backup]) -> set[Key]:
@@ -176,11 +203,7 @@ def _streams_over_account_limits(backup: Backup, room: Room) -> Iterator[tuple[K
     usage of servers and accounts. A stream is yielded twice if both a consumer and the stream itself exceed a limit.
     """
     live_streams_by_account = by_key((stream.account, stream) for stream in room.streams.values())
-    # with unlimited servers, any refusal comes from the account
-    unlimited_nodes = [
-        NodeRoom(name=node.name, file=Space(UNLIMITED), memory=Space(UNLIMITED), version=node.version)
-        for node in room.nodes
-    ]
+    unlimited_nodes = _unlimited_nodes(room)
     for saved in backup.manifest.streams:
         can_be_checked = saved.archive and saved.account in room.accounts
         if not can_be_checked:

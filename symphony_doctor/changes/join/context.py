@@ -149,6 +149,18 @@ async def require_tested(nodes: Sequence[PlannedNode], access: Request, recorded
     return version_by_node.get(primary.name, "")
 
 
+def _member_names(leader: ServerState | None) -> set[str]:
+    """Return the names of the meta leader and of the peers that it reports as current; none without a leader."""
+    return set() if leader is None else {leader.name, *leader.peers}
+
+
+def _confirmation_request(losses: Sequence[NamedLoss]) -> str:
+    """Return a message that describes the losses, and names the options that confirm them."""
+    descriptions = ". ".join(loss.text for loss in losses)
+    options = " ".join(dict.fromkeys(confirmation(loss.name) for loss in losses))
+    return f"{descriptions}. To confirm that, use {options}"
+
+
 class JoinContext:
     """The nodes, the record and the session of a join or its undo. ``nodes`` begin with the primary.
 
@@ -469,8 +481,7 @@ class JoinContext:
         missing_names = wanted_names
         async for attempt in poll(timeout_seconds, _POLL_SECONDS):
             leader = await self.leader(system)
-            member_names = set() if leader is None else {leader.name, *leader.peers}
-            missing_names = wanted_names - member_names
+            missing_names = wanted_names - _member_names(leader)
             if not missing_names:
                 return
             await self.session.launches.require_running()
@@ -623,16 +634,15 @@ class JoinContext:
                 self.record.confirmed += (loss.key,)
 
     def require_confirmed(self, losses: Sequence[NamedLoss]) -> None:
-        """Warn of losses that the plan could not show, and add them to the record.
+        """Warn of losses that the plan could not show. Raises ``JoinFailed`` unless each is confirmed by name.
 
-        Raises ``JoinFailed`` unless the user has confirmed each of them by name.
+        ``self.confirmed`` has the names that the user gave. The record of the join remembers the keys of the
+        accepted losses, so no loss needs a second confirmation or gets a second warning.
         """
         new_losses = [loss for loss in losses if loss.key not in self.record.confirmed]
         unconfirmed = [loss for loss in new_losses if loss.name not in self.confirmed]
         if unconfirmed:
-            descriptions = ". ".join(loss.text for loss in unconfirmed)
-            options = " ".join(dict.fromkeys(confirmation(loss.name) for loss in unconfirmed))
-            raise JoinFailed(f"{descriptions}. To confirm that, use {options}")
+            raise JoinFailed(_confirmation_request(unconfirmed))
         for loss in new_losses:
             self.notify(f"WARNING: {loss.text}.")
         self.record.confirmed += tuple(dict.fromkeys(loss.key for loss in new_losses))

@@ -166,15 +166,10 @@ class InterestProtection(Struct, frozen=True):
             system = await clients.system(ledger.SYSTEM_SUBJECTS)
             servers = ledger.Servers(system, len(running_nodes) + len(self.servers), _RESPONSE_SECONDS)
             async for _ in poll(seconds, every=0.5):
-                replicas_by_stream = await _read_replicas(servers, {stream.account for stream in streams})
-                with_consumers = []
-                lacks_replicas = False
-                for stream in streams:
-                    replicas = replicas_by_stream.get((stream.account, stream.name), [])
-                    lacks_replicas |= len(replicas) < _expected_replica_count(stream, expected_peers)
-                    if _have_consumers(replicas):
-                        with_consumers.append(stream)
-                is_complete = not lacks_replicas and len(with_consumers) == len(streams)
+                replicas_by_stream = await _read_replicas(servers, _accounts_of(streams))
+                with_consumers = _streams_with_consumers(streams, replicas_by_stream)
+                have_all_replicas = _have_all_replicas(streams, replicas_by_stream, expected_peers)
+                is_complete = have_all_replicas and len(with_consumers) == len(streams)
                 if is_complete or await self.has_failed():
                     break
         return with_consumers
@@ -216,6 +211,11 @@ def _expected_replica_count(stream: Stream, expected_peers: set[str]) -> int:
     return stream.config.num_replicas - len(peers_staying_down)
 
 
+def _accounts_of(streams: list[Stream]) -> set[str]:
+    """Return the accounts that own the streams."""
+    return {stream.account for stream in streams}
+
+
 async def _read_replicas(servers: ledger.Servers, accounts: Collection[str]) -> dict[tuple[str, str], list[StreamInfo]]:
     """Ask all servers for the streams of some accounts. Return the replicas of each, by account and stream name."""
     pairs = []
@@ -223,6 +223,24 @@ async def _read_replicas(servers: ledger.Servers, accounts: Collection[str]) -> 
         for streams in by_server.values():
             pairs += [((account, stream.name), stream) for stream in streams]
     return by_key(pairs)
+
+
+def _streams_with_consumers(
+    streams: list[Stream], replicas_by_stream: dict[tuple[str, str], list[StreamInfo]]
+) -> list[Stream]:
+    """Return the streams whose reported replicas all have the consumers of the stream."""
+    return [stream for stream in streams if _have_consumers(replicas_by_stream.get((stream.account, stream.name), []))]
+
+
+def _have_all_replicas(
+    streams: list[Stream], replicas_by_stream: dict[tuple[str, str], list[StreamInfo]], expected_peers: set[str]
+) -> bool:
+    """Tell whether the servers report as many replicas of each stream as it has once the ``expected_peers`` run."""
+    for stream in streams:
+        replicas = replicas_by_stream.get((stream.account, stream.name), [])
+        if len(replicas) < _expected_replica_count(stream, expected_peers):
+            return False
+    return True
 
 
 def _have_consumers(replicas: list[StreamInfo]) -> bool:

@@ -18,6 +18,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from itertools import groupby
+from operator import attrgetter
 from typing import NamedTuple, TypeVar
 
 import msgspec
@@ -85,10 +86,11 @@ def assemble(observations: Iterable[Observation], observed_at: float, scope: Run
     Last comes the evidence about the whole cluster. Raise ``UsageError`` if a given log fits no node.
     """
     observed = list(observations)
-    files = with_data_directories(sorted(_of_type(observed, NodeFiles), key=lambda node: node.directory))
+    files = with_data_directories(sorted(_of_type(observed, NodeFiles), key=attrgetter("directory")))
     answers = _in_stable_order(_of_type(observed, ServerAnswers))
     listings = _one_listing_per_account(_of_type(observed, StreamListing))
-    given_logs = sorted(_of_type(observed, GivenLog), key=lambda log: log.path)
+    given_logs = sorted(_of_type(observed, GivenLog), key=attrgetter("path"))
+    # several probes can have tried the same route address, with different results
     route_probes = sorted(_of_type(observed, RouteProbe), key=_failure_last)
 
     # the servers of other clusters, by server id
@@ -100,15 +102,15 @@ def assemble(observations: Iterable[Observation], observed_at: float, scope: Run
         answers=answers,
         unreachable=unreachable_servers(files, answers),
         foreign=foreign,
-        # the last probe of an address wins, and failed ones are sorted last. To identify a node, prefer an answer
-        route_greetings={probe.address: probe.answer for probe in reversed(route_probes)},
+        # only a successful probe identifies a node, so the order is reversed to let that one count
+        route_greetings=_last_greeting_by_address(reversed(route_probes)),
         port_probes=sorted(_of_type(observed, PortProbe), key=repr),
     )
     members, routes, duplicate_messages = _identify_nodes(files, evidence, scope)
     members = with_ui(members, _of_type(observed, UiAnswers))
 
-    # for the checks, prefer a probe that failed, which is worth a finding
-    greeting_by_address = {probe.address: probe.answer for probe in route_probes}
+    # the checks get the failed probe of an address, which is sorted last, because a failure is worth a finding
+    greeting_by_address = _last_greeting_by_address(route_probes)
     certificate_by_address = {probe.address: probe.certificate for probe in route_probes}
     account_jwts = _best_evidence([pack.tokens for pack in _of_type(observed, ResolverPack)])
     merged_nodes = merge_nodes(
@@ -130,6 +132,11 @@ def assemble(observations: Iterable[Observation], observed_at: float, scope: Run
         unseen=(*unreachable_addresses(members, answers), *duplicate_messages, *unread_logs(given_logs)),
         listings=listings,
     )
+
+
+def _last_greeting_by_address(probes: Iterable[RouteProbe]) -> dict[str, Evidence[RouteGreeting]]:
+    """Return the greeting, or the failure, of each route address. Of several probes of one address, the last counts."""
+    return {probe.address: probe.answer for probe in probes}
 
 
 def _of_type(observations: list[Observation], kind: type[T]) -> list[T]:

@@ -277,13 +277,15 @@ class Gating:
             if gate_refusal.ground in forbidding:
                 return replace(_refusing_step(operation, names, gate_refusal), heading=step.heading)
 
-        remaining_objections = [gate_refusal for gate_refusal in gate_refusals if gate_refusal.ground not in waived]
-        stops_despite_objection = step.operation is Operation.STOP and len(remaining_objections) < len(gate_refusals)
-        if is_outage or stops_despite_objection or self._is_refused_by_command(names, waived):
+        if (
+            is_outage
+            or _stops_despite_refusal(step, gate_refusals, waived)
+            or self._is_refused_by_command(names, waived)
+        ):
             return None  # ok-to-stop would refuse what this remedy is there to do
         if not self._gate.serves(names):
             return None  # no other node relies on these nodes
-        return OkToStop(names, _condition_to_go_on(remaining_objections), heading=step.heading)
+        return OkToStop(names, _condition_to_go_on(_not_waived(gate_refusals, waived)), heading=step.heading)
 
     def _forbidding_grounds(
         self, names: tuple[str, ...], operation: Operation, waived: set[RefusalKind], *, is_outage: bool
@@ -404,6 +406,16 @@ def _stopped_together(steps: Iterable[AnyStep]) -> list[tuple[str, ...]]:
             # removal of a peer, do not change which nodes are stopped
             still_stopped = other_nodes
     return nodes_by_step
+
+
+def _stops_despite_refusal(step: AnyStep, refusals: Iterable[GateRefusal], waived: set[RefusalKind]) -> bool:
+    """Tell whether a step is a stop that the gate refuses on a ground which the remedy has ``waived``."""
+    return step.operation is Operation.STOP and any(refusal.ground in waived for refusal in refusals)
+
+
+def _not_waived(refusals: Iterable[GateRefusal], waived: set[RefusalKind]) -> list[GateRefusal]:
+    """Return the refusals whose ground still counts."""
+    return [refusal for refusal in refusals if refusal.ground not in waived]
 
 
 def _condition_to_go_on(gate_refusals: list[GateRefusal]) -> str:

@@ -146,17 +146,26 @@ class Complaint(Struct, frozen=True):
     def _candidate_streams(self, cluster: Cluster) -> list[tuple[str, str]]:
         """Return the account and the name of each stream that the complaint can be about.
 
-        A consumer name selects the streams with that consumer, if nothing else identifies a single stream. If a key
-        or an object is named and several buckets fit, only the likeliest are returned.
+        If it names a key or an object (``entry``) and several buckets fit, only the likeliest are returned.
         """
         candidates = [(stream.account, stream.name) for stream in self.streams(cluster)]
-        identifies_stream = self.stream or self.bucket or self.subject
-        if self.consumer and not identifies_stream:
-            candidates = self._streams_with_consumer(cluster)
-        elif self.consumer and len(candidates) > 1:
-            candidates = [stream for stream in self._streams_with_consumer(cluster) if stream in candidates]
+        if self.consumer:
+            candidates = self._narrow_by_consumer(candidates, cluster)
         if self.entry and len(candidates) > 1:
             return _likeliest_buckets(self.streams(cluster))
+        return candidates
+
+    def _narrow_by_consumer(self, candidates: list[tuple[str, str]], cluster: Cluster) -> list[tuple[str, str]]:
+        """Use the name of the complaint's consumer to choose among streams, each given as account and name.
+
+        If the complaint names no stream, bucket or subject, every stream with that consumer fits. Otherwise the
+        consumer only decides between several ``candidates``. A single candidate stays even if it lacks the consumer.
+        """
+        identifies_stream = self.stream or self.bucket or self.subject
+        if not identifies_stream:
+            return self._streams_with_consumer(cluster)
+        if len(candidates) > 1:
+            return [stream for stream in self._streams_with_consumer(cluster) if stream in candidates]
         return candidates
 
     def _streams_with_consumer(self, cluster: Cluster) -> list[tuple[str, str]]:

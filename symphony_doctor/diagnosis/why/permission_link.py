@@ -178,6 +178,14 @@ def denying_setting(context: RequestContext, user: Jwt, verb: str, subject: str)
 
     rules = permissions.publish if verb == "publish" else permissions.subscribe
     field = f"{prefix}{verb[:3]}"  # a JWT calls them pub and sub
+    return _denial_by_lists(rules, subject, owner, field)
+
+
+def _denial_by_lists(rules: Subjects, subject: str, owner: str, field: str) -> str:
+    """Return a sentence on the deny list or the allow list that forbids a subject; empty if neither does.
+
+    The lists are in the ``field`` of the JWT of ``owner``. An empty allow list allows every subject.
+    """
     for pattern in rules.deny or ():
         if _permission_matches(pattern, subject):
             return f"The JWT of {owner} has {field}.deny = {pattern}."

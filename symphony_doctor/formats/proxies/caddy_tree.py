@@ -52,26 +52,37 @@ def with_snippets(tree: tuple[CaddyLine, ...], path: str) -> tuple[CaddyLine, ..
     without end.
     """
     snippets = {line.name[1:-1]: line for line in tree if line.name.startswith("(")}
-    imported: set[str] = set()
-    remaining_lines = _MAX_LINES
+    expansion = _SnippetExpansion(snippets, path)
+    expanded = tuple(expansion.expand(tree, 0))
+    return tuple(line for line in expanded if line.name not in expansion.imported)
 
-    def expand(block: tuple[CaddyLine, ...], depth: int) -> Iterator[CaddyLine]:
-        """Yield the lines of a block, with the imports in it and in its nested blocks replaced."""
-        nonlocal remaining_lines
+
+class _SnippetExpansion:
+    """The replacement of imports in the Caddyfile at ``path``. ``snippets`` has the snippets' definitions by name."""
+
+    def __init__(self, snippets: dict[str, CaddyLine], path: str) -> None:
+        self._snippets = snippets
+        self._path = path
+        self._remaining_lines = _MAX_LINES
+        self.imported: set[str] = set()
+        """the snippets that were imported so far, each as ``(NAME)``"""
+
+    def expand(self, block: tuple[CaddyLine, ...], depth: int) -> Iterator[CaddyLine]:
+        """Yield the lines of a block, with the imports in it and in its nested blocks replaced.
+
+        Snippets can import each other without end, so too many lines or too great a ``depth`` raise ``FormatError``.
+        """
         for line in block:
-            remaining_lines -= 1
-            if remaining_lines < 0 or depth > 2 * _DEPTH:
-                raise FormatError(FilePosition(path, line.number, 1), "imports of a limited size", "more")
-            if line.name == "import" and line.first_argument in snippets:
-                imported.add(f"({line.first_argument})")
-                yield from expand(snippets[line.first_argument].block or (), depth + 1)
+            self._remaining_lines -= 1
+            if self._remaining_lines < 0 or depth > 2 * _DEPTH:
+                raise FormatError(FilePosition(self._path, line.number, 1), "imports of a limited size", "more")
+            if line.name == "import" and line.first_argument in self._snippets:
+                self.imported.add(f"({line.first_argument})")
+                yield from self.expand(self._snippets[line.first_argument].block or (), depth + 1)
             elif line.block:
-                yield replace(line, block=tuple(expand(line.block, depth + 1)))
+                yield replace(line, block=tuple(self.expand(line.block, depth + 1)))
             else:
                 yield line
-
-    expanded = tuple(expand(tree, 0))
-    return tuple(line for line in expanded if line.name not in imported)
 
 
 def _lines(text: str, path: str) -> Iterator[tuple[int, tuple[str, ...]]]:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 import tomllib
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
 from typing import Any, Final
 
@@ -114,17 +114,24 @@ def pools(
         used_by = [
             forwarding(name, router, wrappers) for name, router in routers.items() if _leads_to(router, service_name)
         ]
-        constant_addresses = [address for address in addresses if "{{" not in address]
-        has_template = len(constant_addresses) < len(addresses)
+        servers = _constant_servers(addresses, locate, redact)
+        has_template = len(servers) < len(addresses)
         yield Pool(
             title=f"service {redact(str(service_name))}",
             where=where,
             named=True,
-            servers=tuple(_server(address, locate("servers", address), redact) for address in constant_addresses),
+            servers=servers,
             affinity=_affinity(balancer, where),
             used_by=tuple(used_by),
             open_ended=f"{where}: a server address is a template" if has_template else "",
         )
+
+
+def _constant_servers(
+    addresses: Iterable[str], locate: Callable[[str, str], str], redact: Callable[[str], str]
+) -> tuple[PoolServer, ...]:
+    """Return the server at each address, except where it has a Go template (``{{``), whose value is unknown."""
+    return tuple(_server(address, locate("servers", address), redact) for address in addresses if "{{" not in address)
 
 
 def _server_addresses(balancer: Mapping[str, Any]) -> list[str]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Iterable
 
 from msgspec.structs import replace
 
@@ -58,9 +59,8 @@ def _sentences(report: Report, problem_counts: str, *, is_proven: bool) -> list[
     A doubt is a sentence on what the diagnosis could not see. ``is_proven`` means that the run is complete enough to
     call the cluster healthy.
     """
-    # the area rows already report the skipped checks
-    skipped = skipped_text(report)
-    doubts = [doubt for doubt in doubts_of(report) if doubt != skipped]
+    # the table above the verdict already reports the skipped checks
+    doubts = _without_sentence(doubts_of(report), skipped_text(report))
     # ``muted`` is a suffix that counts the muted findings, and ``writes`` says whether clients can write
     muted = muted_text(report)
     writes = writes_of(report).text
@@ -76,8 +76,13 @@ def _sentences(report: Report, problem_counts: str, *, is_proven: bool) -> list[
     if is_proven:
         return [_healthy_sentence(report, writes) + muted]
     # the sentence on the incomplete state names the timeouts already
-    other_doubts = [doubt for doubt in doubts if doubt != timeout_text(report)]
+    other_doubts = _without_sentence(doubts, timeout_text(report))
     return [_incomplete_state(report) + muted, *other_doubts]
+
+
+def _without_sentence(sentences: Iterable[str], unwanted: str) -> list[str]:
+    """Return the sentences other than the ``unwanted`` one."""
+    return [sentence for sentence in sentences if sentence != unwanted]
 
 
 def _healthy_sentence(report: Report, writes: str) -> str:

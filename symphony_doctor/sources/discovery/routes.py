@@ -62,8 +62,7 @@ async def former_routes(node: NodeDirectory, hosts: NodeHosts, seconds: float) -
     Three sources are tried in order: route URLs in the remains of the file, the names of the peers in the store, and
     the greeting of the server if it still runs. Only nodes on this machine or behind SSH are examined.
     """
-    is_in_container = node.container is not None or not isinstance(node.host, SshHost | None)
-    if node.failure is not None or is_in_container:
+    if not _is_local_or_behind_ssh(node) or node.failure is not None:
         return []
     files = hosts.files(node)
     try:
@@ -78,12 +77,26 @@ async def former_routes(node: NodeDirectory, hosts: NodeHosts, seconds: float) -
     except (UnreachedError, TimeoutError):
         return []
 
-    # a server name need not be a host name, so keep only those that resolve
-    host_names = [name for name in peer_names if await _resolves(name, seconds)]
-    if len(host_names) > 1:  # the node itself is one of the peers
-        return [(name, DEFAULT_ROUTE_PORT) for name in host_names]
+    if routes := await _routes_to_named_peers(peer_names, seconds):
+        return routes
 
     return await _advertised_by_running_server(node, node_files, hosts, seconds)
+
+
+def _is_local_or_behind_ssh(node: NodeDirectory) -> bool:
+    """Tell whether a node runs directly on this machine or on an SSH host, and not in a container."""
+    return node.container is None and isinstance(node.host, SshHost | None)
+
+
+async def _routes_to_named_peers(peer_names: Iterable[str], seconds: float) -> list[tuple[str, int]]:
+    """Return an address with the default route port for each server name that also resolves as a host name.
+
+    The node itself is one of the peers, so the result is empty unless at least two names resolve.
+    """
+    host_names = [name for name in peer_names if await _resolves(name, seconds)]
+    if len(host_names) > 1:
+        return [(name, DEFAULT_ROUTE_PORT) for name in host_names]
+    return []
 
 
 async def _resolves(name: str, seconds: float) -> bool:

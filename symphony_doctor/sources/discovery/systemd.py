@@ -72,31 +72,41 @@ class SymphonyUnit(Struct, frozen=True):
 
 
 def units(machine: Machine) -> tuple[SymphonyUnit, ...]:
-    """Return the units of Symphony, those of a template once for each instance.
-
-    A unit is Symphony's by its name, an alias or its program. One that only mentions Symphony counts while a server
-    runs in it: its program is then a wrapper.
-    """
+    """Return the systemd units of Symphony, those of a template once for each instance."""
     directories = _UnitDirectories(machine)
     running = {f"{process.unit}.service" for process in machine.processes() if process.unit}
     symphony_units = []
     for name, aliases in directories.services(running).items():
-        file = directories.file_of(name)
-        if file is None:
-            continue
-        # SYMPHONY is a pattern for the product's name
-        has_symphony_name = any(map(SYMPHONY.search, (name, *aliases)))
-        files = (file, *directories.drop_ins(name, aliases))
-        texts = [_text(machine, path) for path in files]
-        if not has_symphony_name and not any(map(SYMPHONY.search, texts)):
-            continue  # a machine has hundreds of units, and splitting their commands takes most of the time
-        settings = parse(texts)
-        if has_symphony_name or name in running or _starts_symphony(machine, settings):
-            is_enabled = not directories.enabled.isdisjoint((name, *aliases))
-            is_masked = not texts[0]  # the unit file is empty, or a link to /dev/null
-            unit = _symphony_unit(machine, settings, files, name)
-            symphony_units.append(replace(unit, is_enabled=is_enabled, is_masked=is_masked))
+        unit = _read_if_symphony(machine, directories, name, aliases, runs_server=name in running)
+        if unit is not None:
+            symphony_units.append(unit)
     return tuple(symphony_units)
+
+
+def _read_if_symphony(
+    machine: Machine, directories: _UnitDirectories, name: str, aliases: list[str], *, runs_server: bool
+) -> SymphonyUnit | None:
+    """Read the service ``name``; ``None`` if it has no unit file, or is not Symphony's.
+
+    A service is Symphony's if its name, an alias or its program says so. A service whose files only mention Symphony
+    counts while a server runs in it, because its program is then a wrapper that starts Symphony.
+    """
+    file = directories.file_of(name)
+    if file is None:
+        return None
+    # SYMPHONY is a pattern for the product's name
+    has_symphony_name = any(map(SYMPHONY.search, (name, *aliases)))
+    files = (file, *directories.drop_ins(name, aliases))
+    texts = [_text(machine, path) for path in files]
+    if not has_symphony_name and not any(map(SYMPHONY.search, texts)):
+        return None  # skip the parsing, which would be slow for the hundreds of units of a machine
+    settings = parse(texts)
+    is_symphony = has_symphony_name or runs_server or _starts_symphony(machine, settings)
+    if not is_symphony:
+        return None
+    is_enabled = not directories.enabled.isdisjoint((name, *aliases))
+    is_masked = not texts[0]  # the unit file is empty, or a link to /dev/null
+    return replace(_symphony_unit(machine, settings, files, name), is_enabled=is_enabled, is_masked=is_masked)
 
 
 class _UnitDirectories:
@@ -207,9 +217,8 @@ def _symphony_unit(machine: Machine, unit: UnitFile, files: tuple[Path, ...], na
     def expand(text: str) -> str:
         return replace_specifiers(text, specifiers)
 
-    # a leading dash marks a directory or a file as optional
-    written_directory = expand(unit.last("WorkingDirectory").lstrip("-")) or None
-    working_directory = home if written_directory == "~" else written_directory
+    working_directory = _working_directory(unit, home, expand)
+    # a leading dash marks a file as optional
     environment_files = [machine.at(expand(file).lstrip("-")) for file in unit.words("EnvironmentFile")]
     variables = _environment(machine, unit, expand)
     program = _program(unit)
@@ -234,6 +243,15 @@ def _symphony_unit(machine: Machine, unit: UnitFile, files: tuple[Path, ...], na
         needs_working_directory=_needs_working_directory(unit),
         is_plain=command is not None and not _has_unknown_specifier(*command, working_directory, *environment_files),
     )
+
+
+def _working_directory(unit: UnitFile, home: str | None, expand: Callable[[str], str]) -> str | None:
+    """Return the ``WorkingDirectory`` of a unit; ``None`` if it sets none.
+
+    A leading dash only marks the directory as optional, and ``~`` stands for the ``home`` of the unit's user.
+    """
+    directory = expand(unit.last("WorkingDirectory").lstrip("-")) or None
+    return home if directory == "~" else directory
 
 
 def _starts_bare_symphony(unit: UnitFile, program: str, instance: str | None) -> bool:

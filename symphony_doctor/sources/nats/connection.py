@@ -254,6 +254,14 @@ def _is_no_responders(message: Msg) -> bool:
     return (message.headers or {}).get("Status") == "503"
 
 
+def _evidence_in(envelope: Envelope[A], endpoint: str, understand: Callable[[A], V]) -> Evidence[V]:
+    """Convert the data of a monitoring response with ``understand``. A response without data becomes ``Missing``."""
+    if envelope.data is None:
+        detail = f"an error: {envelope.error.description}" if envelope.error else "no data"
+        return Missing.of(Reason.UNEXPECTED_RESPONSE, endpoint, detail)
+    return Seen(understand(envelope.data), endpoint, read_at=time.time())
+
+
 class Connection:
     """A connection to one server. ``greeting`` is that server's: behind a load balancer, it differs each time.
 
@@ -315,19 +323,11 @@ class Connection:
         is returned as ``Missing``. Pass ``is_recorded=False`` if the response contains client JWTs: a bearer JWT
         alone is enough to log in.
         """
-        # a user that may not address a server by its id must broadcast, with the server's name as a filter
-        is_broadcast = self.names is not None
-        recipient = "PING" if is_broadcast else server_id
-        subject = f"$SYS.REQ.SERVER.{recipient}.{endpoint}"
-        options |= self._name_filter(server_id)
-        body = msgspec.json.encode(options) if options else b""
+        subject, body = self._monitoring_request(server_id, endpoint, options)
         if not self.permits(subject):
             return self._why_not_permitted(endpoint)
         try:
-            reply = await self._request(subject, body, deadline)
-            if is_broadcast and _sender(reply) != server_id:
-                # a server with a similar name has responded first
-                reply = await self._reply_of(server_id, subject, body, deadline)
+            reply = await self._request_from(server_id, subject, body, deadline)
             if self.record is not None and is_recorded:
                 self.record(server_id, endpoint, reply)
             envelope_type: type[Envelope[A]] = Envelope[answer]  # type: ignore[valid-type]
@@ -340,10 +340,32 @@ class Connection:
             return Missing.of(Reason.UNEXPECTED_RESPONSE, endpoint, f"an unexpected response: {error}")
         except (OSError, nats.errors.Error) as error:
             return Missing.of(Reason.CONNECTION_LOST, endpoint, type(error).__name__)
-        if envelope.data is None:
-            detail = f"an error: {envelope.error.description}" if envelope.error else "no data"
-            return Missing.of(Reason.UNEXPECTED_RESPONSE, endpoint, detail)
-        return Seen(understand(envelope.data), endpoint, read_at=time.time())
+        return _evidence_in(envelope, endpoint, understand)
+
+    def _monitoring_request(
+        self, server_id: str, endpoint: str, options: dict[str, bool | int | str]
+    ) -> tuple[str, bytes]:
+        """Return the subject and the body of a request for a monitoring endpoint of one server.
+
+        ``self.names`` is set if the user may not address a server by its ID. The request is then broadcast to all
+        servers (``PING``), with the name of the wanted server as a filter.
+        """
+        recipient = server_id if self.names is None else "PING"
+        all_options = options | self._name_filter(server_id)
+        body = msgspec.json.encode(all_options) if all_options else b""
+        return f"$SYS.REQ.SERVER.{recipient}.{endpoint}", body
+
+    async def _request_from(self, server_id: str, subject: str, body: bytes, deadline: Deadline) -> bytes:
+        """Send a monitoring request, and return the reply of the server ``server_id``.
+
+        If the request is a broadcast with a name as a filter, a server with a similar name can respond first. The
+        request is then sent again, to wait for the right server.
+        """
+        is_broadcast = self.names is not None
+        reply = await self._request(subject, body, deadline)
+        if is_broadcast and _sender(reply) != server_id:
+            return await self._reply_of(server_id, subject, body, deadline)
+        return reply
 
     def _why_not_permitted(self, endpoint: str) -> Missing:
         """Return the reason why this user may not ask for an endpoint.
@@ -453,8 +475,8 @@ class Connection:
                     if enough(replies):
                         if not linger:
                             break
-                        # shorten the deadline; later replies do not extend it, because less than ``linger`` is then
-                        # left
+                        # Wait only ``linger`` seconds more. At the next reply, less than that remains, so the
+                        # deadline is not set again
                         if deadline.remaining > linger:
                             deadline = Deadline.after(linger)
                     seconds_for_next_reply = max(grace, _MAX_SLOWDOWN * (now() - began)) if replies else math.inf

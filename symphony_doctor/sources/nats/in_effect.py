@@ -95,24 +95,41 @@ async def unsubscribed(
     subsz_requests = (ask("SUBSZ", account=account, subscriptions=True, limit=MAX_SUBJECTS) for account in accounts)
     routez, *subsz_responses = await asyncio.gather(ask("ROUTEZ"), *subsz_requests)
 
-    compared_streams = list[StreamState]()
-    subscribed = set[tuple[str, ...]]()  # pairs of account and subject
+    comparison = _SubscriptionComparison()
     for account, subsz in zip(accounts, subsz_responses, strict=True):
         if isinstance(subsz, Missing):
             return subsz
-        # a list that has reached the limit may be cut off, and cannot show that a subscription is missing
-        is_complete = len(subsz.value.subscriptions_list) < MAX_SUBJECTS
-        if is_complete:
-            compared_streams += [stream for stream in local_streams if stream.account == account]
-            subscribed.update((account, subscription.subject) for subscription in subsz.value.subscriptions_list)
+        comparison.add_account(account, subsz.value, local_streams)
+    comparison.add_routes(await _routes_with_subscriptions(ask, routez), led)
+    return Seen(_subjects_without_subscription(comparison.streams, comparison.subscribed), "SUBSZ")
 
-    routes = await _routes_with_subscriptions(ask, routez)
-    for remote_id in {route.remote_id for route in routes}:
-        compared_streams += led.get(remote_id, ())
-    for route in routes:
-        # the ID of a route's subscription ends with its account and its subject, unless it belongs to a queue group
-        subscribed.update(tuple(subscription.sid.split()[-2:]) for subscription in route.subscriptions_list_detail)
-    return Seen(_subjects_without_subscription(compared_streams, subscribed), "SUBSZ")
+
+class _SubscriptionComparison:
+    """The subscriptions of one server, and the streams whose subjects must be among them."""
+
+    def __init__(self) -> None:
+        self.streams = list[StreamState]()
+        self.subscribed = set[tuple[str, ...]]()
+        """pairs of account and subject"""
+
+    def add_account(self, account: str, subsz: InEffectResponse, local_streams: Sequence[StreamState]) -> None:
+        """Add the server's own subscriptions in an account, and those of its ``local_streams`` that are in it.
+
+        A list that has reached the limit may be cut off. It cannot show that a subscription is missing, and is ignored.
+        """
+        if len(subsz.subscriptions_list) < MAX_SUBJECTS:
+            self.streams += [stream for stream in local_streams if stream.account == account]
+            self.subscribed.update((account, subscription.subject) for subscription in subsz.subscriptions_list)
+
+    def add_routes(self, routes: Sequence[InEffectResponse], led: Mapping[str, Sequence[StreamState]]) -> None:
+        """Add the subscriptions of the server's routes, and the streams that the servers at their other ends lead."""
+        for remote_id in {route.remote_id for route in routes}:
+            self.streams += led.get(remote_id, ())
+        for route in routes:
+            # the ID of a route's subscription ends with its account and its subject, unless it belongs to a queue group
+            self.subscribed.update(
+                tuple(subscription.sid.split()[-2:]) for subscription in route.subscriptions_list_detail
+            )
 
 
 def _most_suspect_first(streams: Sequence[StreamState], busy: Collection[str]) -> list[StreamState]:

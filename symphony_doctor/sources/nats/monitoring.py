@@ -249,8 +249,7 @@ class RaftGroup(msgspec.Struct):
 
 def server(varz: Varz, read_token: Callable[[str], Token | Flaw], asked_at: float, answered_at: float) -> Server:
     """Convert VARZ to a ``Server``. ``asked_at`` and ``answered_at`` are Unix seconds on the local clock."""
-    decoded_jwts = map(read_token, varz.trusted_operators_jwt)
-    operators = tuple(token for token in decoded_jwts if isinstance(token, Token))
+    operators = _trusted_operators(varz, read_token)
     jetstream = varz.jetstream or _VarzJetStream()
     jetstream_config = jetstream.config or {}
     return Server(
@@ -281,12 +280,23 @@ def server(varz: Varz, read_token: Callable[[str], Token | Flaw], asked_at: floa
         ha_assets=jetstream.stats.ha_assets if jetstream.stats else 0,
         max_ha_assets=jetstream.limits.max_ha_assets if jetstream.limits else 0,
         settings=tuple(_settings(varz)),
-        tags=tuple(tag.lower() for tag in varz.tags or ()),
+        tags=_lower_case_tags(varz),
         unique_tag=str(jetstream_config.get("unique_tag") or ""),
         route_pool_size=varz.cluster.pool_size,
         gateways=_gateways(varz.gateway),
         jetstream_limits=_jetstream_limits(varz.jetstream),
     )
+
+
+def _trusted_operators(varz: Varz, read_token: Callable[[str], Token | Flaw]) -> tuple[Token, ...]:
+    """Return the operator JWTs that a server trusts, without those that cannot be decoded."""
+    decoded_jwts = map(read_token, varz.trusted_operators_jwt)
+    return tuple(token for token in decoded_jwts if isinstance(token, Token))
+
+
+def _lower_case_tags(varz: Varz) -> tuple[str, ...]:
+    """Return the tags of a server in lower case."""
+    return tuple(tag.lower() for tag in varz.tags or ())
 
 
 def _operator_keys(varz: Varz, operators: tuple[Token, ...]) -> tuple[str, ...]:
@@ -436,25 +446,43 @@ def lost_clients(
 ) -> tuple[LostClient, ...]:
     """Return the clients that a server rejected or disconnected, each with the count and the last time of that.
 
-    Connections whose name starts with ``own_name``, and those of other protocols, are ignored. A client is identified
-    by its user JWT, or else by its name. A name can contain any text, so possible secrets in it are masked.
+    The closed connections of one client are counted together if they have the same reason and IP address.
     """
     clients: dict[_LostClientKey, LostClient] = {}
-    for entry in connz.connections or ():
-        is_lost_client = entry.reason in LOSSES and not entry.name.startswith(own_name) and not entry.is_not_nats
-        if not is_lost_client or entry.stop is None:
+    for entry in _lost_connections(connz, own_name):
+        if entry.stop is None:
             continue
-        token = read_token(entry.jwt) if entry.jwt else None
-        user = token if isinstance(token, Token) else None
-        program = "" if user else mask(entry.name)
-        key = _LostClientKey(entry.reason, program, entry.ip, user.subject if user else "")
+        user = _user_of(entry, read_token)
+        if user:
+            key = _LostClientKey(entry.reason, "", entry.ip, user.subject)
+        else:
+            # without a JWT, only the name identifies the client. It can be any text, so secrets in it are masked
+            key = _LostClientKey(entry.reason, mask(entry.name), entry.ip, "")
         count = 1
         last_at = entry.stop.timestamp()
         if key in clients:
             count += clients[key].count
             last_at = max(clients[key].last_at, last_at)
-        clients[key] = LostClient(entry.reason, program, entry.ip, user, count, last_at)
+        clients[key] = LostClient(entry.reason, key.program, entry.ip, user, count, last_at)
     return tuple(clients[key] for key in sorted(clients))
+
+
+def _lost_connections(connz: Connz, own_name: str) -> list[ConnzEntry]:
+    """Return the connections of NATS clients that the server closed for their login or for exceeding a limit.
+
+    The doctor's own connections, whose names start with ``own_name``, and those of other protocols are left out.
+    """
+    return [
+        entry
+        for entry in connz.connections or ()
+        if entry.reason in LOSSES and not entry.name.startswith(own_name) and not entry.is_not_nats
+    ]
+
+
+def _user_of(entry: ConnzEntry, read_token: Callable[[str], Token | Flaw]) -> Token | None:
+    """Return the user JWT of a connection; ``None`` if it has none that can be decoded."""
+    token = read_token(entry.jwt) if entry.jwt else None
+    return token if isinstance(token, Token) else None
 
 
 def meta_group(group: RaftGroup) -> MetaGroup:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Final, TypeVar
 from urllib.parse import urlencode
 
@@ -96,11 +96,8 @@ async def query_monitoring_ports(
 
     A node whose files were not read is tried at the port number of another one: nats.config is copied between nodes.
     """
-    listen_by_directory = {
-        node.directory: node.nats_config.value.monitoring for node in files if isinstance(node.nats_config, Seen)
-    }
-    any_listen = next(filter(None, listen_by_directory.values()), None)
-    guessed_listen = replace(any_listen, host=None) if any_listen else None
+    listen_by_directory = _configured_listens(files)
+    guessed_listen = _guess_listen(listen_by_directory.values())
     ports: dict[str, MonitoringPort] = {}
 
     async def query(greeted: ServerAnswers, greeting: Greeting) -> ServerAnswers | None:
@@ -108,12 +105,10 @@ async def query_monitoring_ports(
         listen = listen_by_directory.get(greeted.directory or "", guessed_listen)
         if listen is None:
             return None
-        client_host, _, _ = greeted.address.rpartition(":")
-        # translate the address for a node in a container, whose ports can be published under other numbers
-        host_and_port = outside.place(greeted.directory, listen.host or client_host.strip("[]"), listen.port)
-        if host_and_port is None:
+        address = _monitoring_address(greeted, listen, outside)
+        if address is None:
             return None
-        port = MonitoringPort(Address(*host_and_port), listen, tls, reading.record)
+        port = MonitoringPort(address, listen, tls, reading.record)
         if not await _leads_to_server(port, greeting.server_id, seconds):
             return None
         # kept for the second round of requests below
@@ -126,12 +121,37 @@ async def query_monitoring_ports(
             async for greeted, greeting in finder.servers()
         }
         results = zip(queries, await asyncio.gather(*queries.values()), strict=True)
-        answers_by_id = {
-            server_id: answers for server_id, answers in results if answers is not None and answers.server_id
-        }
+        answers_by_id = _identified_answers(results)
     # ask again where a replica may lack unacknowledged messages, and add that to the answers
     answers_by_id = await with_shortfalls(answers_by_id, ports, reading.pacer)
     return list(answers_by_id.values())
+
+
+def _configured_listens(files: Sequence[NodeFiles]) -> dict[str, MonitoringListen | None]:
+    """Return the monitoring listener of each node whose nats.config was read, by directory; ``None`` if it has none."""
+    return {node.directory: node.nats_config.value.monitoring for node in files if isinstance(node.nats_config, Seen)}
+
+
+def _guess_listen(configured: Iterable[MonitoringListen | None]) -> MonitoringListen | None:
+    """Guess the monitoring listener of a node whose files were not read: that of another node, without its host."""
+    any_listen = next(filter(None, configured), None)
+    return replace(any_listen, host=None) if any_listen else None
+
+
+def _monitoring_address(greeted: ServerAnswers, listen: MonitoringListen, outside: AddressMap) -> Address | None:
+    """Return the address at which this machine reaches a server's monitoring port; ``None`` if there is none.
+
+    A listener without a host is tried on the host of the client port. A container can publish the port under another
+    number, which ``outside`` knows.
+    """
+    client_host, _, _ = greeted.address.rpartition(":")
+    host_and_port = outside.place(greeted.directory, listen.host or client_host.strip("[]"), listen.port)
+    return None if host_and_port is None else Address(*host_and_port)
+
+
+def _identified_answers(results: Iterable[tuple[str, ServerAnswers | None]]) -> dict[str, ServerAnswers]:
+    """Return the answers by server ID, without the servers that were not queried or did not report their ID."""
+    return {server_id: answers for server_id, answers in results if answers is not None and answers.server_id}
 
 
 async def _leads_to_server(port: MonitoringPort, server_id: str, seconds: float) -> bool:

@@ -361,26 +361,18 @@ async def _read_jsz(
     selection: _Selection = {"offset": 0, "limit": PAGE}
     page = await request_page(selection)
     read_at = time.time()
-    first_accounts = page.value.account_keys if isinstance(page, Seen) else []
-    is_full_but_unsorted = len(first_accounts) == PAGE and first_accounts != sorted(first_accounts)
-    if is_full_but_unsorted:
-        # Before 2.10.28 and 2.11.2, a server sorts the accounts only for an offset above 0, so this page does not fit
-        # the later ones. Discard it, request the first account by its key, and continue at offset 1.
-        all_accounts = await transport.ask(
-            server_id, "JSZ", jsz.Jsz, _unchanged, deadline, is_recorded=False, accounts=True, limit=_ALL_ACCOUNTS
-        )
-        if isinstance(all_accounts, Missing):
-            return all_accounts
-        selection = {"account": min(all_accounts.value.account_keys or first_accounts), "limit": 1}
+    if isinstance(page, Seen) and _is_full_but_unsorted(page.value):
+        # discard this page, request the first account by its key, and then continue at offset 1
+        first_account = await _first_account_key(transport, server_id, page.value, deadline)
+        if isinstance(first_account, Missing):
+            return first_account
+        selection = {"account": first_account, "limit": 1}
         page = await request_page(selection)
 
     while isinstance(page, Seen):
         read_pages.append(_ReadPage(selection, page.value.account_keys))
         added_accounts = pages.add(page.value)
-        # the page with the single first account is always short, and does not mark the end
-        is_short_page = "offset" in selection and added_accounts < PAGE
-        has_all_accounts = 0 < page.value.total <= pages.accounts
-        if is_short_page or has_all_accounts:
+        if _is_last_page(page.value, selection, added_accounts, pages.accounts):
             jetstream = await _add_consumers(transport, server_id, pages.jetstream(), read_pages, reading, deadline)
             return Seen(jetstream, "JSZ", read_at=read_at)
         selection = {"offset": pages.accounts, "limit": PAGE}
@@ -389,6 +381,37 @@ async def _read_jsz(
         return page
     gap = _why_incomplete(pages, page, deadline)
     return Seen(pages.jetstream(), "JSZ", gap, read_at)
+
+
+def _is_full_but_unsorted(first_page: jsz.Jsz) -> bool:
+    """Tell whether the first page of JSZ does not fit the pages that follow it.
+
+    Before NATS 2.10.28 and 2.11.2, a server sorts the accounts only for an offset above 0. Its first page then has
+    arbitrary accounts, so the later pages would repeat some accounts and miss others.
+    """
+    keys = first_page.account_keys
+    return len(keys) == PAGE and keys != sorted(keys)
+
+
+async def _first_account_key(
+    transport: MonitoringTransport, server_id: str, first_page: jsz.Jsz, deadline: Deadline
+) -> str | Missing:
+    """List all accounts of a server, and return the key that sorts first. If the list is empty, use ``first_page``."""
+    all_accounts = await transport.ask(
+        server_id, "JSZ", jsz.Jsz, _unchanged, deadline, is_recorded=False, accounts=True, limit=_ALL_ACCOUNTS
+    )
+    if isinstance(all_accounts, Missing):
+        return all_accounts
+    return min(all_accounts.value.account_keys or first_page.account_keys)
+
+
+def _is_last_page(page: jsz.Jsz, selection: _Selection, added_accounts: int, accounts_so_far: int) -> bool:
+    """Tell whether a page of JSZ is the last one: it is not full, or all accounts that the server counts are read.
+
+    A page that was selected by the key of one account, and not by an offset, is never full. That does not mark the end.
+    """
+    is_short_page = "offset" in selection and added_accounts < PAGE
+    return is_short_page or 0 < page.total <= accounts_so_far
 
 
 def _why_incomplete(pages: jsz.JszPages, failure: Missing, deadline: Deadline) -> Missing:

@@ -33,6 +33,7 @@ from symphony_doctor.changes.backup.restore.plan import (
     RestorePlan,
     RestoreSelection,
     RestoreSituation,
+    StreamDecision,
     backup_id,
     require_same_installation,
     select,
@@ -45,7 +46,7 @@ from symphony_doctor.changes.backup.saved_gaps import find_gaps
 from symphony_doctor.changes.jetstream.client import JetStreamClient
 from symphony_doctor.changes.jetstream.errors import FAILURES, RequestFailed
 from symphony_doctor.changes.jetstream.login import connect
-from symphony_doctor.changes.jetstream.server_reports import read_all_streams, read_state
+from symphony_doctor.changes.jetstream.server_reports import ServerState, read_all_streams, read_state
 from symphony_doctor.changes.nodes.shell import NodeShell
 from symphony_doctor.changes.session.access import endpoints_of
 from symphony_doctor.changes.session.dialogue import Dialogue
@@ -104,20 +105,23 @@ def select_or_offer(
     try:
         return select(backup.manifest, selection)
     except UsageError as error:
-        saved_accounts = {account.id for account in backup.manifest.accounts}
-        saved_streams = {stream.key for stream in backup.manifest.streams}
         for other in other_backups(backup):
-            try:
-                account_keys, streams = select(other.manifest, selection)
-            except UsageError:
-                # that backup does not have the names either
-                continue
-            has_further_accounts = any(key not in saved_accounts for key in account_keys)
-            has_further_streams = any(stream.key not in saved_streams for stream in streams)
-            if has_further_accounts or has_further_streams:
+            if _has_more_of_selection(other, backup, selection):
                 command = rewrite_command(session.options.typed, backup, other.folder)
                 raise UsageError(f"{error}. Another backup has it:\n  {command}") from None
         raise
+
+
+def _has_more_of_selection(other: Backup, backup: Backup, selection: RestoreSelection) -> bool:
+    """Tell whether ``other`` has all selected names, among them an account or a stream that ``backup`` lacks."""
+    try:
+        account_keys, streams = select(other.manifest, selection)
+    except UsageError:
+        return False
+    saved_accounts = {account.id for account in backup.manifest.accounts}
+    saved_streams = {stream.key for stream in backup.manifest.streams}
+    has_further_accounts = any(key not in saved_accounts for key in account_keys)
+    return has_further_accounts or any(stream.key not in saved_streams for stream in streams)
 
 
 async def restore(backup: Backup, selection: RestoreSelection, session: ChangeSession) -> int:
@@ -134,24 +138,36 @@ async def restore(backup: Backup, selection: RestoreSelection, session: ChangeSe
     _, cluster = await asyncio.gather(asyncio.to_thread(require_intact, backup, files), session.observe())
     jwts = {account.id: read_jwt(backup, account.jwt) for account in accounts if account.jwt}
 
-    if not any(node.is_up for node in cluster.nodes):
-        raise InputError(
-            f"no node is up. Start Symphony. On new hosts, run {doctor_command('backup restore-node')} first"
-        )
+    _require_running_node(cluster)
     require_same_installation(backup.manifest, cluster)
     propose_keys(session)
     try:
         next_step = f"Then restore up to {plural(len(streams), 'stream')} and their accounts from {backup.folder}."
         await get_system_account(session, next_step, [stream.account for stream in streams])
-        has_waited = await wait_for_meta_group(session)
-        has_removed_keys = await session.offer_to_remove_left_keys()
-        # in both cases, the cluster has changed since it was observed
-        if has_removed_keys or has_waited:
-            await session.observe()
+        await _prepare_cluster(session)
         situation = await read_situation(backup, jwts, session)
         return await _RestoreWorkflow(backup, situation, selection, session).run()
     except RepairRefused as error:
         raise InputError(str(error)) from None
+
+
+def _require_running_node(cluster: Cluster) -> None:
+    """Raise ``InputError`` if no node is up, because streams are restored through running servers."""
+    if not any(node.is_up for node in cluster.nodes):
+        raise InputError(
+            f"no node is up. Start Symphony. On new hosts, run {doctor_command('backup restore-node')} first"
+        )
+
+
+async def _prepare_cluster(session: ChangeSession) -> None:
+    """Wait for the meta group, and offer to remove the signing keys that an earlier command has left behind.
+
+    After a wait or a removal, the cluster differs from the last observation, so it is observed again.
+    """
+    has_waited = await wait_for_meta_group(session)
+    has_removed_keys = await session.offer_to_remove_left_keys()
+    if has_removed_keys or has_waited:
+        await session.observe()
 
 
 def _files_of(accounts: Sequence[SavedAccount], streams: Sequence[SavedStream]) -> list[SavedFile]:
@@ -195,20 +211,25 @@ async def wait_for_meta_group(session: ChangeSession) -> bool:
     async with _system_client(session) as system:
         async for attempt in poll(timing.ELECTION, 0.5):
             states = await asyncio.gather(*(read_state(system, name) for name in running_peers))
-            for state in states:
-                if state is None:
-                    # this server has not responded
-                    continue
-                is_leader = state.leader == state.name or not state.is_clustered
-                known_peers = {state.name, *state.peers}
-                if is_leader and known_peers.issuperset(running_peers):
-                    return attempt.count > 1
+            if any(_leads_all(state, running_peers) for state in states):
+                return attempt.count > 1
             if attempt.count == 1:
                 session.dialogue.warn("Waiting for the meta group to form")
     raise RequestFailed(
         "the meta group has no leader that reaches every running node. Nothing was changed. "
         f"Run {doctor_command('run')} to find the cause"
     )
+
+
+def _leads_all(state: ServerState | None, peer_names: Iterable[str]) -> bool:
+    """Tell whether a server is the meta leader, and knows all the named peers. A standalone server counts as a leader.
+
+    ``state`` is ``None`` if the server has not responded.
+    """
+    if state is None:
+        return False
+    is_leader = state.leader == state.name or not state.is_clustered
+    return is_leader and {state.name, *state.peers}.issuperset(peer_names)
 
 
 async def read_situation(backup: Backup, jwts: Mapping[str, Jwt], session: ChangeSession) -> RestoreSituation:
@@ -283,14 +304,13 @@ async def _compare_keys(backup: Backup, plan: RestorePlan, session: ChangeSessio
     that may have lost data, and that the plan leaves unchanged. The result is by account and stream name. A bucket
     that cannot be read gets no entry.
     """
-    doubtful = [step.saved for step in plan.streams if step.may_lack_data and not step.action.changes]
-    buckets = [saved for saved in doubtful if _is_small_bucket(saved)]
+    buckets = _buckets_to_compare(plan)
     accounts = _accounts_readable_before_confirmation(buckets, session)
     signing_key_lines = keys_lines(session, accounts)
     session.dialogue.show(signing_key_lines)
 
     lacks_keys: dict[Key, bool | None] = {}
-    # there are lines only if the logins add signing keys, and such a change needs the locks
+    # the lines announce signing keys that the logins add to accounts. That is a change, so it needs the locks
     lock = session.locks.held() if signing_key_lines else nullcontext()
     async with lock, session.keys.clients(session.cluster, LOGIN_LASTS) as clients:
         for account in accounts:
@@ -301,6 +321,12 @@ async def _compare_keys(backup: Backup, plan: RestorePlan, session: ChangeSessio
                         keys = await BucketComparison(backup, saved).compare(client)
                         lacks_keys[saved.key] = any(key.state in MISSING for key in keys)
     return lacks_keys
+
+
+def _buckets_to_compare(plan: RestorePlan) -> list[SavedStream]:
+    """Return the small buckets that may have lost data since the backup, and that the plan leaves unchanged."""
+    doubtful = [step.saved for step in plan.streams if step.may_lack_data and not step.action.changes]
+    return [saved for saved in doubtful if _is_small_bucket(saved)]
 
 
 def _accounts_readable_before_confirmation(streams: Sequence[SavedStream], session: ChangeSession) -> set[str]:
@@ -348,11 +374,8 @@ class _RestoreWorkflow:
         client_lines = await self._show_clients()
         self._show_signing_keys()
 
-        # on new nodes, Symphony creates its buckets again; typing the word `RECREATED` confirms their replacement
         if needs_bucket_confirmation:
-            if not self._dialogue.agrees_to_loss("This replaces Symphony's new buckets", RECREATED):
-                raise Declined("nothing was changed. To restore only the other streams, add --yes")
-            self._session.confirm_next_plan()
+            self._confirm_recreated_buckets()
         elif _has_surprises(self._plan) or self._situation.gaps:
             # ask again, even if the operator has agreed to a restore when the system account got its key
             self._session.ask_again()
@@ -361,13 +384,24 @@ class _RestoreWorkflow:
             await self._finish_without_changes()
         elif not is_dry_run:
             await self._apply(client_lines)
-        # print the command that would also restore the refused streams, and replace the mirrors that are stale now
         self._offer_missing_options()
+        return self._report_outcome()
 
+    def _confirm_recreated_buckets(self) -> None:
+        """Ask whether to replace the buckets that Symphony has created on new nodes. Raises ``Declined`` if not.
+
+        The operator types the word ``RECREATED``. That also confirms the plan, so no second question follows.
+        """
+        if not self._dialogue.agrees_to_loss("This replaces Symphony's new buckets", RECREATED):
+            raise Declined("nothing was changed. To restore only the other streams, add --yes")
+        self._session.confirm_next_plan()
+
+    def _report_outcome(self) -> int:
+        """Print the report for ``--json``. Return 0 if the restore is complete, or would be after a dry run; else 1."""
         report = document(self._backup, self._plan, self._result)
         if self._dialogue.is_json:
             write_json(report, self._dialogue.secrets)
-        is_complete_dry_run = is_dry_run and self._plan.is_complete
+        is_complete_dry_run = self._session.options.dry_run and self._plan.is_complete
         return 0 if report["complete"] or is_complete_dry_run else 1
 
     async def _find_missing_data(self) -> None:
@@ -386,17 +420,11 @@ class _RestoreWorkflow:
         the only streams in the way are the buckets that Symphony has created on new nodes. The plan is then shown as
         if they were confirmed, and that one word confirms it all.
         """
-        offered_arguments = self._session.options.typed
         self._update_plan()
         words_to_confirm = {
             step.confirm_with for step in self._plan.streams if step.action is RestoreAction.UNCONFIRMED
         }
-        if words_to_confirm and not self._session.options.temporary_keys:
-            # the command that the plan offers for the replacement must reach the mirrors in other accounts
-            offered_plan = whole_plan(self._situation, _with_confirmed(self._selection, words_to_confirm))
-            mirror_accounts = (account for account, _ in offered_plan.mirrors)
-            if accounts_needing_keys(self._session, mirror_accounts):
-                offered_arguments += ("--temporary-keys",)
+        offered_arguments = self._arguments_for_replacement(words_to_confirm)
 
         can_ask = not self._session.options.dry_run and self._dialogue.can_ask
         needs_bucket_confirmation = can_ask and words_to_confirm == {RECREATED}
@@ -410,6 +438,21 @@ class _RestoreWorkflow:
             self._update_plan()
             self._dialogue.show(plan_lines(self._backup, self._plan, offered_arguments))
         return needs_bucket_confirmation
+
+    def _arguments_for_replacement(self, words_to_confirm: set[str]) -> tuple[str, ...]:
+        """Return the arguments on which the plan bases the command that it offers to replace existing streams.
+
+        They are those that the operator typed. A replacement also affects the mirrors of a stream, which can be in
+        other accounts. If a login to those accounts needs a signing key, ``--temporary-keys`` is added.
+        """
+        typed = self._session.options.typed
+        if not words_to_confirm or self._session.options.temporary_keys:
+            return typed
+        offered_plan = whole_plan(self._situation, _with_confirmed(self._selection, words_to_confirm))
+        mirror_accounts = (account for account, _ in offered_plan.mirrors)
+        if accounts_needing_keys(self._session, mirror_accounts):
+            return (*typed, "--temporary-keys")
+        return typed
 
     def _update_plan(self) -> None:
         """Plan again for the current situation and selection, and add the better copies that other backups have."""
@@ -487,19 +530,28 @@ class _RestoreWorkflow:
         self._plan = replace(fresh_plan, other_copies=self._plan.other_copies)
 
     def _offer_missing_options(self) -> None:
-        """Print a command with the options that refused streams and unconfirmed mirrors need, if there are any."""
-        plan = self._plan
+        """Print a command that also restores the refused streams and replaces the stale mirrors, if there are any."""
         options = []
-        refused_accounts = [step.saved.account for step in plan.streams if step.action is RestoreAction.REFUSE]
-        if not self._session.options.temporary_keys and accounts_needing_keys(self._session, refused_accounts):
+        if self._refused_streams_need_keys():
             options.append("--temporary-keys")
-        # after an applied plan, the mirrors of restored streams are stale unless they were replaced too
-        if self._result is not None:
-            unconfirmed = [step for step in plan.streams if step.action is RestoreAction.UNCONFIRMED]
-            stale_mirrors = [step for step in unconfirmed if step.saved.key in plan.mirrors]
-            options += [f"--yes-destructive={step.confirm_with}" for step in stale_mirrors]
+        options += [f"--yes-destructive={step.confirm_with}" for step in self._stale_mirrors()]
         if options:
             self._dialogue.notify(offer(self._session, options))
+
+    def _refused_streams_need_keys(self) -> bool:
+        """Tell whether a refused stream is in an account that needs ``--temporary-keys``, which was not given."""
+        accounts = [step.saved.account for step in self._plan.streams if step.action is RestoreAction.REFUSE]
+        return not self._session.options.temporary_keys and bool(accounts_needing_keys(self._session, accounts))
+
+    def _stale_mirrors(self) -> list[StreamDecision]:
+        """Return the mirrors of restored streams that were not replaced, because the operator has not confirmed that.
+
+        No mirror is stale as long as the plan has not been applied.
+        """
+        if self._result is None:
+            return []
+        unconfirmed = [step for step in self._plan.streams if step.action is RestoreAction.UNCONFIRMED]
+        return [step for step in unconfirmed if step.saved.key in self._plan.mirrors]
 
 
 def _with_confirmed(selection: RestoreSelection, words: Iterable[str]) -> RestoreSelection:
@@ -587,26 +639,47 @@ async def restore_node(backup: Backup, secret: Callable[[], str], shell: NodeShe
     old_file_suffix = f".before-restore-{time.strftime('%Y%m%dT%H%M%SZ', time.gmtime())}"
     dialogue.show(_file_lines(steps, shell, old_file_suffix))
 
-    replaces_files = any(step.state is TargetFileState.DIFFERENT for step in steps)
-    is_allowed = not replaces_files or _confirms_replacement(node.name, shell, session)
+    is_allowed = _may_write_files(steps, node.name, shell, session)
+    is_up_to_date = _are_files_up_to_date(steps)
     is_applied = False
-    is_needed = any(step.changes for step in steps)
-    if not is_allowed:
-        dialogue.show([f"Nothing was changed. To replace the existing files, add {confirmation(node.name)}"])
-    elif is_needed and not options.dry_run:
-        is_applied = await _ask_and_write_files(backup, steps, old_file_suffix, shell, session)
-
-    is_restored = is_applied or not is_needed
     if options.dry_run:
         dialogue.show(["This is a dry run. Nothing was changed."])
-    elif is_restored:
-        dialogue.notify("\n".join(_next_step_lines(steps, shell, backup.folder)))
+        has_succeeded = is_up_to_date or is_allowed
+    else:
+        if is_allowed and not is_up_to_date:
+            is_applied = await _ask_and_write_files(backup, steps, old_file_suffix, shell, session)
+        has_succeeded = is_applied or is_up_to_date
+        if has_succeeded:
+            dialogue.notify("\n".join(_next_step_lines(steps, shell, backup.folder)))
+    report = {"backup": str(backup.folder), "node": node.name, "applied": is_applied}
+    _report_files_as_json(report, steps, shell, dialogue)
+    return 0 if has_succeeded else 1
+
+
+def _are_files_up_to_date(steps: Iterable[FileDecision]) -> bool:
+    """Tell whether the restore of a node has no file to write."""
+    return not any(step.changes for step in steps)
+
+
+def _may_write_files(steps: Sequence[FileDecision], node_name: str, shell: NodeShell, session: ChangeSession) -> bool:
+    """Tell whether a node's saved files may be written: none replaces other content, or the operator confirms that.
+
+    Without the confirmation, print the option that gives it.
+    """
+    replaces_files = any(step.state is TargetFileState.DIFFERENT for step in steps)
+    if not replaces_files or _confirms_replacement(node_name, shell, session):
+        return True
+    session.dialogue.show([f"Nothing was changed. To replace the existing files, add {confirmation(node_name)}"])
+    return False
+
+
+def _report_files_as_json(
+    report: Mapping[str, object], steps: Sequence[FileDecision], shell: NodeShell, dialogue: Dialogue
+) -> None:
+    """With ``--json``, print the ``report`` of a node's restore, followed by the list of its files."""
     files = [{"path": shell.path(step.path), "origin": step.origin, "existing": step.state.value} for step in steps]
     if dialogue.is_json:
-        report = {"backup": str(backup.folder), "node": node.name, "applied": is_applied, "files": files}
-        write_json(report, dialogue.secrets)
-    would_succeed = options.dry_run and is_allowed
-    return 0 if is_restored or would_succeed else 1
+        write_json({**report, "files": files}, dialogue.secrets)
 
 
 def _system_jwt_files(backup: Backup) -> list[SavedFile]:

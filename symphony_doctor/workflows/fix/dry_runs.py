@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Sequence
 from contextlib import suppress
 from itertools import pairwise, takewhile
 from typing import Final
@@ -10,7 +11,7 @@ from typing import Final
 from symphony_doctor.changes.derivation.node_files import plan_nodes, read_nodes
 from symphony_doctor.changes.join.certificates import copies_from_members
 from symphony_doctor.changes.join.directories import require_own_directories, require_usable_directories
-from symphony_doctor.changes.nodes.shell import NodeFailed
+from symphony_doctor.changes.nodes.shell import NodeFailed, NodeShell
 from symphony_doctor.changes.repairs.dry_run import DryRun
 from symphony_doctor.changes.repairs.plan import proposals, repair_of
 from symphony_doctor.changes.session.repair_access import repair_access_of
@@ -82,20 +83,13 @@ class _RefusalSearch:
     async def join_refusal(self, reported: ReportedFinding) -> str:
         """Return why the files of the new nodes rule out an offered `join --replace`; empty if they do not."""
         arguments = reported.join_arguments
-        replaced = frozenset(value for option, value in pairwise(arguments) if option == "--replace")
-        # the directories of the nodes precede the options
-        directories = list(takewhile(lambda argument: not argument.startswith("--"), arguments))
-        node_by_directory = {node.directory: node for node in self._cluster.nodes if node.name in self._access.shells}
-        if not replaced or not node_by_directory.keys() >= set(directories):
-            return ""  # the command has a placeholder for a machine that does not exist yet
-        shells = [self._access.shells[node_by_directory[directory].name] for directory in directories]
+        replaced = _replaced_names(arguments)
+        shells = self._shells_in_command(arguments)
+        if not replaced or shells is None:
+            return ""
         members = frozenset(node.peer_name for node in self._cluster.nodes if node.is_up) - replaced
         try:
-            planned = plan_nodes(await read_nodes(shells, {}), members=members, former=replaced)
-            for node in planned:
-                await copies_from_members(node, planned)
-            await require_own_directories(planned)
-            await require_usable_directories(planned)
+            await _check_files_for_join(shells, members, replaced)
         except NodeFailed:
             return ""  # a node that cannot be read shows no reason
         except (RepairRefused, DoctorError) as error:
@@ -103,6 +97,17 @@ class _RefusalSearch:
         except Exception as error:  # noqa: BLE001 - a fault in one dry run must not cost the diagnosis
             log_traceback(error)
         return ""
+
+    def _shells_in_command(self, arguments: Sequence[str]) -> list[NodeShell] | None:
+        """Return a shell for each node directory in the arguments of `join`, where the directories precede the options.
+
+        Return ``None`` if a directory has no shell, for example the placeholder for a machine that does not exist yet.
+        """
+        directories = list(takewhile(lambda argument: not argument.startswith("--"), arguments))
+        node_by_directory = {node.directory: node for node in self._cluster.nodes if node.name in self._access.shells}
+        if not node_by_directory.keys() >= set(directories):
+            return None
+        return [self._access.shells[node_by_directory[directory].name] for directory in directories]
 
     async def _refusal_in_dry_run(self, steps: tuple[ActionStep, ...], restarted: tuple[str, ...]) -> str:
         """Try the ``steps`` and the starts of the ``restarted`` nodes without any change, and return the first refusal.
@@ -124,3 +129,17 @@ class _RefusalSearch:
         except (RepairRefused, DoctorError) as error:
             return str(error)
         return ""
+
+
+def _replaced_names(arguments: Sequence[str]) -> frozenset[str]:
+    """Return the values of ``--replace`` in the arguments of `join`."""
+    return frozenset(value for option, value in pairwise(arguments) if option == "--replace")
+
+
+async def _check_files_for_join(shells: list[NodeShell], members: frozenset[str], replaced: frozenset[str]) -> None:
+    """Plan the files of a join without writing them, and raise its refusal of a certificate or a directory, if any."""
+    planned = plan_nodes(await read_nodes(shells, {}), members=members, former=replaced)
+    for node in planned:
+        await copies_from_members(node, planned)
+    await require_own_directories(planned)
+    await require_usable_directories(planned)

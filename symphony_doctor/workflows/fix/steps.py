@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
+from operator import attrgetter
 
 from symphony_doctor.changes.derivation.node_files import compose_files
 from symphony_doctor.changes.repairs.batching import batches
 from symphony_doctor.changes.repairs.executor import Executor, UndoResult
 from symphony_doctor.changes.repairs.history import history
 from symphony_doctor.changes.session.access import RepairAccess
+from symphony_doctor.changes.session.journal import JournalEntry
 from symphony_doctor.changes.session.runner.step import ChangeStep, ChecklistLine, RollbackLine, Setback, StepKey
 from symphony_doctor.changes.session.server_resources import node_at
 from symphony_doctor.changes.session.session import ConfirmedChange
@@ -105,18 +107,26 @@ class Repairs:
         past_steps = [past for past in history(journal.entries()) if past.last.step in planned_by_id]
         results = []
         async with self.access_to(steps):
-            for past in sorted(past_steps, key=lambda past: past.position, reverse=True):
+            for past in sorted(past_steps, key=attrgetter("position"), reverse=True):
                 if past.before is None:
                     continue  # the journal has no former state to restore
-                try:
-                    (undone,) = await self.executor.undo([(past.last, past.before)])
-                except RepairRefused as error:
-                    undone = UndoResult(past.last.step, f"{past.last.step} was not undone: {error}", has_failed=True)
+                undone = await self._undo_step(past.last, past.before)
                 verdict = StepVerdict.FAILED if undone.has_failed else StepVerdict.ROLLED_BACK
                 outcome = StepOutcome(planned_by_id[undone.step], verdict, f"{reason}; {undone.message}")
                 self.outcome_by_id[undone.step] = outcome
                 results.append((outcome, undone))
         return results
+
+    async def _undo_step(self, last: JournalEntry, before: JournalEntry) -> UndoResult:
+        """Undo one step, given its ``last`` journal entry and the one ``before`` it was applied.
+
+        A refusal is returned as a failed result, so that the other steps are still undone.
+        """
+        try:
+            (undone,) = await self.executor.undo([(last, before)])
+        except RepairRefused as error:
+            return UndoResult(last.step, f"{last.step} was not undone: {error}", has_failed=True)
+        return undone
 
 
 def edited_nodes(steps: Iterable[PlannedStep]) -> set[str | None]:

@@ -65,29 +65,46 @@ async def undo(
     _confirm(dialogue, steps)
 
     failures: list[str] = []
-    remaining_groups = [list(group) for _, group in groupby(steps, lambda past: _group_key(past, actions))]
+    remaining_groups = _group_steps(steps, actions)
     while remaining_groups:
         group = remaining_groups.pop(0)
         try:
             results = await _undo_group(group, session, request_of, actions)
         except (RepairRefused, RepairFailed, RepairUncertain) as error:
-            step_ids = [past.last.step for past in group]
-            results = [
-                UndoResult(step_id, f"{step_id} was not undone: {error}", has_failed=True) for step_id in step_ids
-            ]
+            results = _failed_results(group, error)
         _print_successes(session, results, names_steps=len(steps) > 1)
         failures += [result.message for result in results if result.has_failed]
 
-        # a change of files or nodes is alone in its group, and the earlier steps can depend on its undo
-        must_skip_earlier_steps = remaining_groups and _blocks_earlier_steps(group[0]) and results[0].has_failed
-        if must_skip_earlier_steps:
-            skipped = ", ".join(past.last.step for past in chain.from_iterable(remaining_groups))
-            failures.append(
-                f"Earlier steps were skipped: {skipped}. To undo one of them, run {doctor_command('fix undo STEP')}"
-            )
+        if remaining_groups and _has_blocking_failure(group, results):
+            failures.append(_skipped_message(chain.from_iterable(remaining_groups)))
             break
     if failures:
         raise NotDoneError("\n".join(failures))
+
+
+def _group_steps(steps: Iterable[JournaledStep], actions: Mapping[str, Action]) -> list[list[JournaledStep]]:
+    """Split steps into groups that are undone at once: consecutive scalings of one account, or else single steps."""
+    return [list(group) for _, group in groupby(steps, lambda past: _group_key(past, actions))]
+
+
+def _failed_results(group: Iterable[JournaledStep], error: Exception) -> list[UndoResult]:
+    """Return a failure for each step of a group whose undo has raised ``error``."""
+    step_ids = [past.last.step for past in group]
+    return [UndoResult(step_id, f"{step_id} was not undone: {error}", has_failed=True) for step_id in step_ids]
+
+
+def _has_blocking_failure(group: Sequence[JournaledStep], results: Sequence[UndoResult]) -> bool:
+    """Tell whether the undo of a change to files or nodes has failed. The undo of earlier steps can depend on it.
+
+    Such a change is always alone in its group, so only the first step and its result matter.
+    """
+    return _blocks_earlier_steps(group[0]) and results[0].has_failed
+
+
+def _skipped_message(steps: Iterable[JournaledStep]) -> str:
+    """Return a message that names the steps whose undo was skipped, and the command that undoes one of them."""
+    skipped = ", ".join(past.last.step for past in steps)
+    return f"Earlier steps were skipped: {skipped}. To undo one of them, run {doctor_command('fix undo STEP')}"
 
 
 def _print_successes(session: ChangeSession, results: Iterable[UndoResult], *, names_steps: bool) -> None:

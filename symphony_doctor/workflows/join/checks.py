@@ -18,6 +18,7 @@ from symphony_doctor.common.errors import InputError
 from symphony_doctor.diagnosis.engine.diagnose import diagnose
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import repair_advice
+from symphony_doctor.model.configuration import NatsConfig
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.report import Report
@@ -146,21 +147,31 @@ async def _check_other_clusters(nodes: Sequence[PlannedNode], session: ChangeSes
         config = node.before.config
         if node.is_member or config is None:
             continue
-        if config.cluster is None or not config.cluster.routes:
-            continue  # it is standalone
-        request = Request(
-            directories=(node.shell.place,),
-            environment=node.shell.environment,
-            tls=session.request.tls,
-            read_logs=False,
-            uses_seeds=False,
-        )
-        other_cluster = await session.at(request).observe()
+        if _is_standalone(config):
+            continue
+        other_cluster = await _observe_cluster_of(node, session)
         if peers := servers_losing_quorum(other_cluster, config, joining_configs):
             raise InputError(
                 f"{node.name} is in another cluster with {join_names(peers)}, which would lose its quorum. "
                 "Nothing was changed. Remove the node from that cluster first, or stop that cluster"
             )
+
+
+def _is_standalone(config: NatsConfig) -> bool:
+    """Tell whether a server is configured without routes to other servers."""
+    return config.cluster is None or not config.cluster.routes
+
+
+async def _observe_cluster_of(node: PlannedNode, session: ChangeSession) -> Cluster:
+    """Observe the cluster to which a node belongs before the join, starting from that node's directory alone."""
+    request = Request(
+        directories=(node.shell.place,),
+        environment=node.shell.environment,
+        tls=session.request.tls,
+        read_logs=False,
+        uses_seeds=False,
+    )
+    return await session.at(request).observe()
 
 
 async def _planned_files(nodes: Sequence[PlannedNode]) -> dict[str, dict[str, bytes | None]]:

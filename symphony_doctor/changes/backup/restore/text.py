@@ -59,28 +59,41 @@ def rewrite_command(typed: Sequence[str], backup: Backup, folder: Path, *selecti
     streams, and a ``verb`` replaces the subcommand. ``--at`` is always dropped, and so is ``--yes-destructive``, so
     that the new command confirms no loss.
     """
-    dropped_options = {"--at", "--yes-destructive"}
-    if selection:
-        dropped_options.update(("--account", "--stream"))
     # the subcommand, and all that follows it
     arguments = typed[typed.index("backup") + 1 :] if "backup" in typed else ("restore",)
-    backup_paths = {backup.folder, backup.folder.parent}
-
-    kept_arguments = []
-    for previous, argument in pairwise(arguments):
-        # drop the backup's path, but not an option's value that happens to be spelled the same
-        if Path(argument) in backup_paths and previous not in _OPTIONS_WITH_NAMES:
-            continue
-        option, _, _ = argument.partition("=")
-        # an option's value follows it after "=", or as the next argument
-        if option in dropped_options or previous in dropped_options:
-            continue
-        # this option selects accounts too
-        if selection and argument == "--deleted-accounts":
-            continue
-        kept_arguments.append(argument)
+    kept_arguments = [
+        argument
+        for previous, argument in pairwise(arguments)
+        if not _is_path_of_backup(argument, previous, backup)
+        and not _is_dropped_option(argument, previous, has_new_selection=bool(selection))
+    ]
     subcommand = verb or arguments[0]
     return shell_line("symphony-doctor", "backup", subcommand, str(folder), *selection, *kept_arguments)
+
+
+def _is_path_of_backup(argument: str, previous: str, backup: Backup) -> bool:
+    """Tell whether an argument of a command line is the backup's folder, or the directory that contains that folder.
+
+    The ``previous`` argument rules out a coincidence: in ``restore orders --stream orders``, only the first ``orders``
+    is a path.
+    """
+    return Path(argument) in {backup.folder, backup.folder.parent} and previous not in _OPTIONS_WITH_NAMES
+
+
+def _is_dropped_option(argument: str, previous: str, *, has_new_selection: bool) -> bool:
+    """Tell whether an argument is an option that a rewritten restore command omits, or the value of such an option.
+
+    The command always omits ``--at`` and ``--yes-destructive``. If it has a new selection, it also omits the options
+    that select accounts and streams. A value follows its option after ``=``, or else the option is the ``previous``
+    argument.
+    """
+    dropped_options = {"--at", "--yes-destructive"}
+    if has_new_selection:
+        if argument == "--deleted-accounts":
+            return True  # this option has no value, so the next argument stays
+        dropped_options.update(("--account", "--stream"))
+    option, _, _ = argument.partition("=")
+    return option in dropped_options or previous in dropped_options
 
 
 def plan_lines(backup: Backup, plan: RestorePlan, typed: Sequence[str]) -> Iterator[str]:
@@ -253,17 +266,7 @@ class _Offers(Struct, frozen=True):
 
         That command brings back only the deleted keys, so the newer values of clients stay.
         """
-        buckets = []
-        for step in self.plan.streams:
-            is_unconfirmed_replacement = step.action in {RestoreAction.UNCONFIRMED, RestoreAction.REPLACE_EMPTY}
-            if not is_unconfirmed_replacement:
-                continue
-            # a last sequence shows writes; they are not those of clients if Symphony itself has just created the bucket
-            # on new nodes, which ``RECREATED`` marks
-            is_in_use = step.existing and step.existing.last and step.confirm_with != RECREATED
-            can_restore_keys = step.saved.is_bucket and not step.saved.config.get("allow_msg_counter")
-            if is_in_use and can_restore_keys:
-                buckets.append(step.saved)
+        buckets = [step.saved for step in self.plan.streams if _suits_key_restore(step)]
         if buckets:
             yield "To bring back only deleted keys (or, with --keys PATTERN, changed ones), run:"
             yield from self._commands(buckets, self.backup.folder, "--missing")
@@ -355,20 +358,15 @@ def _summary_line(result: RestoreResult) -> str:
 
 
 def document(backup: Backup, plan: RestorePlan, result: RestoreResult | None) -> dict[str, Any]:
-    """Return the plan and the result of a restore for ``--json``. ``result`` is ``None`` if the plan was not applied.
-
-    The restore is ``complete`` if the plan covers all that was selected, nothing has failed, and no change is left
-    to apply.
-    """
+    """Return the plan and the result of a restore for ``--json``. A plan that was not applied has no ``result``."""
     is_applied = result is not None
     if result is None:
         result = RestoreResult()
-    has_pending_changes = not is_applied and plan.changes
     return {
         "backup": str(backup.folder),
         "started_at": backup.manifest.started_at.isoformat(),
         "applied": is_applied,
-        "complete": plan.is_complete and not result.failed and not has_pending_changes,
+        "complete": _is_restore_complete(plan, result, is_applied=is_applied),
         "accounts": [_account_document(step, plan, result) for step in plan.accounts],
         "streams": [_stream_document(step, plan, result) for step in plan.streams],
         "omitted": [
@@ -381,6 +379,25 @@ def document(backup: Backup, plan: RestorePlan, result: RestoreResult | None) ->
         ],
         "notes": [*plan.notes, *result.notes],
     }
+
+
+def _is_restore_complete(plan: RestorePlan, result: RestoreResult, *, is_applied: bool) -> bool:
+    """Tell whether the plan covers all that was selected, nothing has failed, and no change is left to apply."""
+    has_pending_changes = not is_applied and plan.changes
+    return plan.is_complete and not result.failed and not has_pending_changes
+
+
+def _suits_key_restore(step: StreamDecision) -> bool:
+    """Tell whether a restore of single keys is an alternative to the replacement of an existing stream.
+
+    The stream must be a key-value bucket without counters, and clients must have written to it, which its last
+    sequence shows. A bucket that Symphony has just created on new nodes (``RECREATED``) has only Symphony's own writes.
+    """
+    if step.action not in {RestoreAction.UNCONFIRMED, RestoreAction.REPLACE_EMPTY}:
+        return False
+    has_client_writes = step.existing and step.existing.last and step.confirm_with != RECREATED
+    can_restore_keys = step.saved.is_bucket and not step.saved.config.get("allow_msg_counter")
+    return bool(has_client_writes and can_restore_keys)
 
 
 def _account_document(step: AccountDecision, plan: RestorePlan, result: RestoreResult) -> dict[str, Any]:

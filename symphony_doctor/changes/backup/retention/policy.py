@@ -114,8 +114,20 @@ def settle_removal(planned: BackupRemoval, keep: BackupRetention, new: Backup) -
     staying = _folders_to_keep(existing, keep, is_new_whole=new.manifest.is_whole)
     unretained = {backup.folder for backup in existing} - staying
     candidates = [folder for folder in planned.folders if folder in unretained]
-    remaining_folders = [backup.folder for backup in existing if backup.folder not in candidates]
-    announced_losses = {(loss.folder, loss.key) for loss in planned.losses}
+    other_folders = [backup.folder for backup in existing if backup.folder not in candidates]
+    return _removal_without_surprises(candidates, other_folders, planned.losses)
+
+
+def _removal_without_surprises(
+    candidates: Sequence[Path], other_folders: Sequence[Path], announced: Sequence[BackupLoss]
+) -> BackupRemoval:
+    """Return the removal of those ``candidates`` that lose only what was ``announced`` to the operator.
+
+    A loss is data that no remaining backup has. The backups in ``other_folders`` remain in any case. A candidate with
+    an unannounced loss remains too, so its data counts as safe when the later candidates are judged.
+    """
+    remaining_folders = list(other_folders)
+    announced_losses = {(loss.folder, loss.key) for loss in announced}
     removed: list[Path] = []
     losses: list[BackupLoss] = []
     avoided_losses: list[BackupLoss] = []
@@ -143,17 +155,25 @@ def _folders_to_keep(backups: Sequence[_Summary], keep: BackupRetention, *, is_n
     """Return the folders of the backups that are not removed. ``backups`` has the newest first.
 
     The ``keep`` rules are applied twice: to all backups, and to the complete ones alone. So an incomplete backup
-    never displaces a complete one. In both groups, the newest backup with the identity (the nodes' encrypted
-    configuration) stays too. If the new backup is incomplete, all complete ones stay.
+    never displaces a complete one. If the new backup is incomplete, all complete ones stay.
     """
     complete_backups = [backup for backup in backups if backup.is_whole]
-    staying = set() if is_new_whole else {backup.folder for backup in complete_backups}
-    for group in (backups, complete_backups):
-        staying.update(keep.kept({backup.folder: backup.started_at for backup in group}))
-        with_identity = [backup.folder for backup in group if backup.has_identity]
-        if with_identity:
-            staying.add(with_identity[0])
+    staying = _retained_folders(backups, keep) | _retained_folders(complete_backups, keep)
+    if not is_new_whole:
+        staying.update(backup.folder for backup in complete_backups)
     return staying
+
+
+def _retained_folders(backups: Sequence[_Summary], keep: BackupRetention) -> set[Path]:
+    """Return the folders that the ``keep`` rules retain, and that of the newest backup with the identity.
+
+    The identity is the encrypted configuration of the nodes. ``backups`` has the newest first.
+    """
+    retained = set(keep.kept({backup.folder: backup.started_at for backup in backups}))
+    with_identity = [backup.folder for backup in backups if backup.has_identity]
+    if with_identity:
+        retained.add(with_identity[0])
+    return retained
 
 
 def _summary(folder: Path, manifest: BackupManifest) -> _Summary:

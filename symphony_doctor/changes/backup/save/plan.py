@@ -119,36 +119,59 @@ def plan_save(
     """
     definitions = definitions or {}
     excluded = frozenset(_parse_exclusion(text, cluster) for text in exclude)
-    # a stream that no server lists and that is not assigned exists only as files on a disk
-    live_streams = [stream for stream in cluster.streams if stream.listed_by or stream.assigned]
-    save_order = _ranks(live_streams)
+    planned_streams = _plan_streams(_live_streams(cluster), excluded, earlier)
     assigned = _assignments(cluster)
     sees_all = sees_all_streams(cluster)
 
     streams_by_account: dict[str, dict[str, PlannedStream]] = {}
     if not sees_all:
-        # only an account's own list has the streams of servers that do not respond
+        # Some servers do not respond, and their streams appear only in the list that an account itself requests. So
+        # the backup also logs in to accounts in which no stream is known yet
         streams_by_account = {account: {} for account in _accounts_that_may_have_streams(cluster, assigned)}
-    for stream in live_streams:
-        key = (stream.account, stream.name)
-        if key not in excluded:
-            account_streams = streams_by_account.setdefault(stream.account, {})
-            account_streams[stream.name] = _plan_stream(stream, save_order[key], earlier)
+    streams_by_account.update(planned_streams)
 
-    # an empty stream name excludes the whole account
-    included = [account for account in streams_by_account if (account, "") not in excluded]
+    included = _included_accounts(streams_by_account, excluded)
     without_login, needing_key = _check_logins(included, definitions, access, cluster)
     accessible = {account: streams_by_account[account] for account in included if account not in without_login}
     return SavePlan(
         accounts=accessible,
         temporary_keys=needing_key,
-        missing=tuple(Omission(account, stream="", reason=NO_ACCESS) for account in sorted(without_login)),
+        missing=_omissions_for_no_access(without_login),
         excluded=excluded,
         warnings=tuple(_warnings(cluster, exclude, sees_all=sees_all)),
         sees_all=sees_all,
         assigned=assigned,
         definitions=definitions,
     )
+
+
+def _live_streams(cluster: Cluster) -> list[Stream]:
+    """Return the streams that a server lists or the meta group has assigned. Any other is only files on a disk."""
+    return [stream for stream in cluster.streams if stream.listed_by or stream.assigned]
+
+
+def _plan_streams(
+    streams: Collection[Stream], excluded: Collection[Key], earlier: EarlierCopies
+) -> dict[str, dict[str, PlannedStream]]:
+    """Return the plan of each stream that is not ``excluded``, by account and stream name."""
+    save_order = _ranks(streams)
+    streams_by_account: dict[str, dict[str, PlannedStream]] = {}
+    for stream in streams:
+        key = (stream.account, stream.name)
+        if key not in excluded:
+            account_streams = streams_by_account.setdefault(stream.account, {})
+            account_streams[stream.name] = _plan_stream(stream, save_order[key], earlier)
+    return streams_by_account
+
+
+def _included_accounts(accounts: Iterable[str], excluded: Collection[Key]) -> list[str]:
+    """Return the accounts that are not excluded as a whole. Such an exclusion has an empty stream name."""
+    return [account for account in accounts if (account, "") not in excluded]
+
+
+def _omissions_for_no_access(accounts: Iterable[str]) -> tuple[Omission, ...]:
+    """Return the manifest entries for accounts that are missing in a backup because the doctor cannot log in."""
+    return tuple(Omission(account, stream="", reason=NO_ACCESS) for account in sorted(accounts))
 
 
 def _check_logins(
@@ -226,8 +249,23 @@ def unchanged_accounts(
     """Yield each account that needs no login because none of its streams has changed, with their ``earlier`` copies.
 
     The new backup links those copies. ``reported`` has the streams that the servers report to the system account. An
-    account counts as changed if it is in ``doubtful``, or if a stream of an earlier backup or of the meta log is not
-    reported. An account with a stream that another account mirrors or sources is never yielded.
+    account in ``doubtful`` always counts as changed.
+    """
+    copies_by_account = _copies_of_unchanged_accounts(plan, reported, earlier, doubtful)
+    for account, streams in plan.accounts.items():
+        if account in plan.definitions:
+            continue  # it has only mirrors in memory, and needs no login anyway
+        if account in copies_by_account and not _is_origin_for_other_account(streams.values()):
+            yield account, copies_by_account[account]
+
+
+def _copies_of_unchanged_accounts(
+    plan: SavePlan, reported: Iterable[StreamRecord], earlier: EarlierCopies, doubtful: Collection[str]
+) -> dict[str, list[EarlierCopy]]:
+    """Return the ``earlier`` copies of the streams of each account whose streams all equal such a copy.
+
+    An account counts as changed if it is in ``doubtful``. It also does if an earlier backup or the meta group has a
+    stream of it that the servers have not ``reported``. Streams that the plan excludes are ignored.
     """
     live_streams = {record.key: record for record in reported}
     copies_by_account = defaultdict(list)
@@ -241,15 +279,16 @@ def unchanged_accounts(
             copies_by_account[account].append(copy)
         else:
             changed_accounts.add(account)
-    for account, streams in plan.accounts.items():
-        # an account in ``definitions`` needs no login anyway
-        can_link = account not in changed_accounts and account not in plan.definitions and copies_by_account[account]
-        if not can_link:
-            continue
-        # a later phase means that another account copies from the stream, whose backup must not be the older one
-        is_followed_by_other_account = any(stream.phase > 0 for stream in streams.values())
-        if not is_followed_by_other_account:
-            yield account, copies_by_account[account]
+    return {account: copies for account, copies in copies_by_account.items() if account not in changed_accounts}
+
+
+def _is_origin_for_other_account(streams: Iterable[PlannedStream]) -> bool:
+    """Tell whether another account mirrors or sources one of the streams, which puts it into a later ``phase``.
+
+    Such a stream must be saved after its mirror, so an older copy cannot stand in for it. A mirror that is ahead of its
+    restored origin would skip new messages.
+    """
+    return any(stream.phase > 0 for stream in streams)
 
 
 def _first_equal_copy(live: StreamRecord, copies: Iterable[EarlierCopy]) -> EarlierCopy | None:
@@ -349,20 +388,32 @@ def _estimate_space(stream: Stream, size: int, earlier: EarlierCopies) -> int:
     hard-linked.
     """
     copies = [copy.stream for copy in earlier.get((stream.account, stream.name), ())]
-    if state := stream.state:
-        for saved in copies:
-            has_same_counts = saved.last_seq == state.last_sequence and saved.messages == state.messages
-            # only a copy that did not change during its snapshot has a fingerprint, and can be reused
-            if saved.fingerprint and has_same_counts:
-                return 0
-    # an earlier archive shows how well the stream compresses
-    compression_ratio = 1.0
+    if _seems_unchanged(stream, copies):
+        return 0
+    ratio_with_margin = min(1.0, 1.25 * _compression_ratio(copies))
+    return _OVERHEAD_BYTES + int(size * ratio_with_margin)
+
+
+def _seems_unchanged(stream: Stream, copies: Iterable[SavedStream]) -> bool:
+    """Tell whether one of the saved copies can be reused, and has the stream's last sequence and message count.
+
+    A copy can be reused if it has a fingerprint, which it gets only if the stream did not change during the snapshot.
+    """
+    state = stream.state
+    if not state:
+        return False
+    return any(
+        saved.fingerprint and saved.last_seq == state.last_sequence and saved.messages == state.messages
+        for saved in copies
+    )
+
+
+def _compression_ratio(copies: Iterable[SavedStream]) -> float:
+    """Return the size of an archive divided by that of its stream, from the first copy that has both; else 1."""
     for saved in copies:
         if saved.archive and saved.bytes:
-            compression_ratio = saved.archive.size / saved.bytes
-            break
-    ratio_with_margin = min(1.0, 1.25 * compression_ratio)
-    return _OVERHEAD_BYTES + int(size * ratio_with_margin)
+            return saved.archive.size / saved.bytes
+    return 1.0
 
 
 def _ranks(streams: Collection[Stream]) -> Mapping[Key, _Rank]:
@@ -391,24 +442,37 @@ def _followers_and_origins(streams: Collection[Stream]) -> Iterator[tuple[Key, K
     An origin in another account is known only by its name, so every stream of that name is a candidate. Mirrors in
     memory are left out, because their messages are not saved.
     """
-    accounts_by_stream_name = defaultdict(list)
-    for stream in streams:
-        # tenants often name a mirror after its origin; such mirrors are not candidates for each other's origin
-        if stream.name not in _origin_names(stream):
-            accounts_by_stream_name[stream.name].append(stream.account)
+    accounts_by_stream_name = _accounts_by_origin_name(streams)
     for stream in streams:
         if is_memory_mirror(stream):
             continue
         follower = (stream.account, stream.name)
         for name in _origin_names(stream):
             accounts = {stream.account}
-            is_external = any("external" in path or '"external"' in value for path, value in stream.config.settings)
-            if is_external:
+            if _has_external_origin(stream):
                 accounts.update(accounts_by_stream_name[name])
             for account in accounts:
                 origin = (account, name)
                 if origin != follower:
                     yield follower, origin
+
+
+def _accounts_by_origin_name(streams: Iterable[Stream]) -> defaultdict[str, list[str]]:
+    """Return, by stream name, the accounts whose stream of that name can be the origin of a mirror or a source.
+
+    Tenants often name a mirror after its origin. If two tenants each mirror ORDERS into their own ORDERS, neither
+    mirror is the origin of the other. So a stream that follows a stream of its own name is left out.
+    """
+    accounts_by_stream_name = defaultdict(list)
+    for stream in streams:
+        if stream.name not in _origin_names(stream):
+            accounts_by_stream_name[stream.name].append(stream.account)
+    return accounts_by_stream_name
+
+
+def _has_external_origin(stream: Stream) -> bool:
+    """Tell whether a stream has the setting ``external``, with which it mirrors or sources from another account."""
+    return any("external" in path or '"external"' in value for path, value in stream.config.settings)
 
 
 def _origin_names(stream: Stream) -> list[str]:
