@@ -119,25 +119,16 @@ def _in_tls(path: ClientPath, failure: Missing, symptom: str) -> PathFailure | M
 
 
 def _by_status(path: ClientPath, status: int, forward_to_nodes: str) -> PathFailure | Missing:
-    """Judge an HTTP response that is not an error of a gateway; ``Missing`` if it may be intended, as a login is.
+    """Return the fault of a load balancer that an HTTP ``status`` shows, other than a gateway error such as 502.
 
-    ``is_from_server`` means that a node has sent the response: only a NATS server sends Sec-WebSocket-Version.
-
+    Return ``Missing`` if the response proves no fault: it may be intended, or the doctor has only guessed the address.
     A ``PathFailure`` has the symptom and the change that repairs it. ``forward_to_nodes`` is the usual change.
     """
     if path.is_redirect_loop:
         return PathFailure("redirects to itself", "remove the redirect for requests that already came with https")
-    if path.is_from_server and status == _FORBIDDEN:
-        return PathFailure(f"refuses pages of {path.origin}", "pass the Host and Origin headers on unchanged")
-    if path.is_from_server and path.protocol is Protocol.HTTP:
-        return PathFailure("leads to a WebSocket port", forward_to_nodes)
-    if path.is_from_server and status == _BAD_REQUEST:
-        return PathFailure(
-            "does not forward the WebSocket upgrade: the node returns HTTP 400",
-            "forward with HTTP/1.1, and pass on the headers Upgrade and Connection",
-        )
-    is_page_redirect = status in _REDIRECTS and path.protocol is Protocol.HTTP
-    if status in _ACCESS_CONTROL_STATUSES or is_page_redirect:
+    if path.is_from_server and (failure := _by_status_of_node(path, status, forward_to_nodes)):
+        return failure
+    if _may_be_intended(path, status):
         return Missing(
             EvidenceState.UNREADABLE, f"{path.url} returned HTTP {status}; it may require a login or TLS", path.url
         )
@@ -146,3 +137,27 @@ def _by_status(path: ClientPath, status: int, forward_to_nodes: str) -> PathFail
         return Missing(EvidenceState.NOT_ASKED, why, path.url)
     instead = " instead of a WebSocket" if path.protocol is Protocol.WEBSOCKET else ""
     return PathFailure(f"returns HTTP {status}{instead}", forward_to_nodes)
+
+
+def _by_status_of_node(path: ClientPath, status: int, forward_to_nodes: str) -> PathFailure | None:
+    """Return the fault of a load balancer if a node's WebSocket port has refused the request that it forwarded.
+
+    Such a response has the header Sec-WebSocket-Version, which only a NATS server sends. Return ``None`` if the
+    ``status`` shows no known fault. ``forward_to_nodes`` is the advice to forward the address to the right ports.
+    """
+    if status == _FORBIDDEN:
+        return PathFailure(f"refuses pages of {path.origin}", "pass the Host and Origin headers on unchanged")
+    if path.protocol is Protocol.HTTP:  # the address is meant for the web UI
+        return PathFailure("leads to a WebSocket port", forward_to_nodes)
+    if status == _BAD_REQUEST:
+        return PathFailure(
+            "does not forward the WebSocket upgrade: the node returns HTTP 400",
+            "forward with HTTP/1.1, and pass on the headers Upgrade and Connection",
+        )
+    return None
+
+
+def _may_be_intended(path: ClientPath, status: int) -> bool:
+    """Tell whether an HTTP status may come from access control, or redirect a web page to a login or to https."""
+    is_page_redirect = status in _REDIRECTS and path.protocol is Protocol.HTTP
+    return status in _ACCESS_CONTROL_STATUSES or is_page_redirect

@@ -149,21 +149,28 @@ def _with_restart_as_fallback(remedies: tuple[Remedy, ...]) -> tuple[Remedy, ...
 def _start_remedies(cluster: Cluster, nodes: list[Node]) -> Iterator[Remedy]:
     """Yield the remedies that start stopped nodes, restart hung ones, and repair those with a fatal line in the log.
 
-    If several nodes have a damaged snapshot of the meta group and there is no quorum, no server sends them a new
-    snapshot. They first get a copy of the state of a running node.
+    A node with a damaged snapshot of the meta group normally gets a new one from the other servers. If several nodes
+    have that damage and there is no quorum, no server sends one. They then get a copy of a running node's state first.
     """
     fatal_lines = _fatal_lines(nodes)
-    failed = [node for node in nodes if node.name in fatal_lines]
-    with_damaged_meta = [node for node in failed if fatal_lines[node.name].reason is FatalReason.SNAPSHOT]
+    with_damaged_meta = _nodes_with_damaged_snapshot(nodes, fatal_lines)
     source = _running_node_without_quorum(cluster)
+    repaired_by_copy: list[Node] = []
     if source is not None and len(with_damaged_meta) > 1:
         yield copy_meta_state(source, with_damaged_meta)
-        failed = [node for node in failed if node not in with_damaged_meta]
+        repaired_by_copy = with_damaged_meta
 
     # plain starts and restarts come before the manual repairs, because they may restore the quorum
     yield from _starts_and_restarts(cluster, [node for node in nodes if node.name not in fatal_lines])
-    for node in failed:
-        yield start_after_repair(node, fatal_lines[node.name])
+    for node in nodes:
+        if node.name in fatal_lines and node not in repaired_by_copy:
+            yield start_after_repair(node, fatal_lines[node.name])
+
+
+def _nodes_with_damaged_snapshot(nodes: list[Node], fatal_lines: dict[str, FatalLine]) -> list[Node]:
+    """Return the nodes whose fatal log line reports a damaged snapshot of the meta group. The lines are by node."""
+    failed = [node for node in nodes if node.name in fatal_lines]
+    return [node for node in failed if fatal_lines[node.name].reason is FatalReason.SNAPSHOT]
 
 
 def _running_node_without_quorum(cluster: Cluster) -> Node | None:
@@ -290,25 +297,14 @@ def preparation(node: Node, fatal: FatalLine) -> _Preparation:
         case FatalReason.PERMISSION:
             return _permission_preparation(node, fatal)
         case FatalReason.ADDRESS_IN_USE:
-            port = fatal.port
-            port_text = f"port {port}" if port else "the port"
-            port_filter = ("sport", "=", f":{port}") if port else ()
-            return (
-                f"Stop the process that uses {port_text} on {name}, or set another port in {_CONFIGURATION}",
-                (Inspect(("ss", "-ltnp", *port_filter), as_root=True),),
-            )
+            return _port_preparation(node, fatal)
         case FatalReason.FOREIGN_ADDRESS:
             return (
                 f"Set a listen address in {_CONFIGURATION} on {name} that belongs to this host",
                 (Inspect(("ip", "-brief", "address")), edit_file(_CONFIGURATION)),
             )
-        case FatalReason.OPEN_FILES if isinstance(node.pod, Seen) and node.pod.value.namespace:
-            return open_files_of_pod(name), (ByHand(heading="Raise the limit"),)
         case FatalReason.OPEN_FILES:
-            return (
-                f"Raise the limit of open files on {name}: set LimitNOFILE=65536 in section [Service]",
-                (Run(("systemctl", "edit", Unit()), as_root=True),),
-            )
+            return _open_files_preparation(node)
         case FatalReason.MEMORY:
             return (
                 f"Give {name} more memory, or lower jetstream.max_mem in {_CONFIGURATION}",
@@ -321,6 +317,27 @@ def preparation(node: Node, fatal: FatalLine) -> _Preparation:
             )
         case _:
             return _store_preparation(node, fatal)
+
+
+def _port_preparation(node: Node, fatal: FatalLine) -> _Preparation:
+    """Return the repair for a port that is in use, with a command that shows which process listens on it."""
+    port = fatal.port
+    port_text = f"port {port}" if port else "the port"
+    port_filter = ("sport", "=", f":{port}") if port else ()
+    return (
+        f"Stop the process that uses {port_text} on {node.name}, or set another port in {_CONFIGURATION}",
+        (Inspect(("ss", "-ltnp", *port_filter), as_root=True),),
+    )
+
+
+def _open_files_preparation(node: Node) -> _Preparation:
+    """Return the repair that raises a node's limit of open files: by hand in Kubernetes, or else in its unit."""
+    if isinstance(node.pod, Seen) and node.pod.value.namespace:
+        return open_files_of_pod(node.name), (ByHand(heading="Raise the limit"),)
+    return (
+        f"Raise the limit of open files on {node.name}: set LimitNOFILE=65536 in section [Service]",
+        (Run(("systemctl", "edit", Unit()), as_root=True),),
+    )
 
 
 def _store_preparation(node: Node, fatal: FatalLine) -> _Preparation:

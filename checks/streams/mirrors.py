@@ -381,19 +381,22 @@ def _out_of_sync_finding(
         f"Check the stream and its origin, with credentials of account {account} and of the origin's account",
         (show("stream", "info", name=stream.name), show("stream", "info", name=origin_name)),
     )
-    kind = "mirror" if is_mirror else "source"
     return node_finding(
         title=f"Stream {stream.name} of {account} is out of sync with {origin_name}: {first_fault.text}",
         detail=detail,
         subject=subject_of(stream),
-        evidence=(
-            EvidenceEntry(node, f"JSZ, {kind} {name}", "connected, no error, no lag", fault.text)
-            for name, fault in sorted(faults.items())
-        ),
+        evidence=_evidence_of_faults(node, faults, is_mirror=is_mirror),
         remedies=(*remedies, inspect_both),
         severity=Severity.INFO if all(fault.catching_up for fault in faults.values()) else None,
         is_independent=are_origins_gone,
     )
+
+
+def _evidence_of_faults(node: str, faults: dict[str, _Fault], *, is_mirror: bool) -> Iterator[EvidenceEntry]:
+    """Yield what ``node`` reports about each origin that a stream fails to copy. ``faults`` are by origin name."""
+    kind = "mirror" if is_mirror else "source"
+    for name, fault in sorted(faults.items()):
+        yield EvidenceEntry(node, f"JSZ, {kind} {name}", "connected, no error, no lag", fault.text)
 
 
 def _link_to(links: OriginLinks, stream: Stream, origin_name: str) -> OriginLink | None:

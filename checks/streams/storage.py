@@ -100,13 +100,23 @@ def storage_nearly_full(
         # if a full disk has stopped the node, the check for nodes that are down reports that as the reason
         if _has_stopped_for_full_disk(node) or disk is None:
             continue
-        lacks_space = disk.used_percent >= most_percent and disk.free < least_free_bytes
-        lacks_inodes = disk.used_files_percent >= most_percent and disk.free_files < least_free_files
+        lacks_space = _lacks_space(disk, most_percent, least_free_bytes)
+        lacks_inodes = _lacks_inodes(disk, most_percent, least_free_files)
         if lacks_space:
             largest = _largest_streams_text(cluster, _streams_on_disk(node), disk.size - disk.free)
             yield _full_disk_finding(node, store.value, disk, full_percent, largest)
         elif lacks_inodes:
             yield _few_inodes_finding(node, store.value, disk, full_percent)
+
+
+def _lacks_space(disk: Disk, most_percent: float, least_free_bytes: int) -> bool:
+    """Tell whether a disk is nearly full. A high percentage is not enough: a large disk can still have much room."""
+    return disk.used_percent >= most_percent and disk.free < least_free_bytes
+
+
+def _lacks_inodes(disk: Disk, most_percent: float, least_free_files: int) -> bool:
+    """Tell whether a file system has nearly run out of inodes, both as a percentage and as a number of files."""
+    return disk.used_files_percent >= most_percent and disk.free_files < least_free_files
 
 
 def _nearly_full_streams(cluster: Cluster, most_percent: float, full_percent: float) -> Iterator[Finding]:

@@ -9,7 +9,7 @@ from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.copy_comparison import replica_numbers_of
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.jetstream import Stream
-from symphony_doctor.model.replica_sync import ReplicaSync
+from symphony_doctor.model.replica_sync import ReplicaGroup, ReplicaSync
 from symphony_doctor.model.retention import led_state
 from symphony_doctor.safety.ledger import lost_messages
 
@@ -69,12 +69,22 @@ def lagging_streams_of(before: Cluster, now: Cluster, name: str) -> dict[StreamN
             # no leader reports the replicas
             if _is_on_node_and_had_leader(stream, name, before):
                 missing_messages[key] = 0
-        elif server in group.members and server not in group.in_sync:
-            missing_messages[key] = sum(shortfall.messages for shortfall in group.behind if shortfall.server == server)
+        elif _is_out_of_sync(server, group):
+            missing_messages[key] = _count_missing_messages(server, group)
         elif group.members == {server} and _was_replicated(stream, before):
             # a server that has just started calls itself the leader, without followers
             missing_messages[key] = 0
     return missing_messages
+
+
+def _is_out_of_sync(server: str, group: ReplicaGroup) -> bool:
+    """Tell whether a server has one of a stream's replicas, and that replica is not known to be in sync."""
+    return server in group.members and server not in group.in_sync
+
+
+def _count_missing_messages(server: str, group: ReplicaGroup) -> int:
+    """Return by how many messages a server's replica of a stream is known to be behind."""
+    return sum(shortfall.messages for shortfall in group.behind if shortfall.server == server)
 
 
 def _is_on_node_and_had_leader(stream: Stream, name: str, before: Cluster) -> bool:

@@ -70,15 +70,33 @@ def dropped_pods(cluster: Cluster) -> tuple[DroppedPod, ...]:
         pod_name = f"{stateful_set.name}-{ordinal}"
         node = nodes_by_pod.get(pod_name)
         if node is None:
-            # A Helm chart can derive the routes from spec.replicas, so that only the meta group still knows the pod.
-            # But with gateways, a peer of that name may belong to another cluster.
-            if peer_id(pod_name) in peers_without_node and not has_gateways(cluster):
+            if _remains_only_as_peer(cluster, pod_name, peers_without_node):
                 dropped.append(DroppedPod(pod_name, ordinal, server=pod_name, node="", is_peer=True))
         elif node.is_down:
-            server = node.peer_name if isinstance(node.server_name, Seen) else pod_name
-            is_peer = peer_id(server) in peers or _may_be_peer(node, peers, has_unknown_peer=has_unknown_peer)
-            dropped.append(DroppedPod(pod_name, ordinal, server, node.name, is_peer))
+            dropped.append(_dropped_pod_of(node, pod_name, ordinal, peers, has_unknown_peer=has_unknown_peer))
     return tuple(dropped)
+
+
+def _remains_only_as_peer(cluster: Cluster, pod_name: str, peers_without_node: frozenset[str]) -> bool:
+    """Tell whether a pod that no route names is still a peer of the meta group.
+
+    That happens if a Helm chart derives the routes from spec.replicas. With gateways, the answer is no, because a peer
+    of that name may belong to another cluster.
+    """
+    return peer_id(pod_name) in peers_without_node and not has_gateways(cluster)
+
+
+def _dropped_pod_of(
+    node: Node, pod_name: str, ordinal: int, peers: frozenset[str], *, has_unknown_peer: bool
+) -> DroppedPod:
+    """Describe a node that is down because its pod was scaled away, and whether it may be among the meta ``peers``.
+
+    If its server name is unknown, the name of the pod stands in. ``has_unknown_peer`` means that the meta group has a
+    peer that matches no node, and so could be this one.
+    """
+    server = node.peer_name if isinstance(node.server_name, Seen) else pod_name
+    is_peer = peer_id(server) in peers or _may_be_peer(node, peers, has_unknown_peer=has_unknown_peer)
+    return DroppedPod(pod_name, ordinal, server, node.name, is_peer)
 
 
 def _may_be_peer(node: Node, known_peers: frozenset[str], *, has_unknown_peer: bool) -> bool:

@@ -96,22 +96,32 @@ def _offers_of_several(
     ``origins`` and ``machines`` have one entry for each bundle. Prefer a machine whose bundle alone shows the fault,
     or else the first one with SSH to the others.
     """
+    offers: dict[str, ReportedFinding] = {}
+    for machine, visible_ids in _machines_by_preference(report, origins, machines, judging):
+        for reported in _with_offers(report, cluster, machine).roots:
+            has_offer = any(remedy.fix_arguments for remedy in reported.finding.remedies)
+            if has_offer and reported.id in visible_ids and reported.id not in offers:
+                offers[reported.id] = _finding_for_machine(machine, reported, cluster)
+    return offers
+
+
+def _machines_by_preference(
+    report: Report, origins: Sequence[BundleOrigin], machines: Sequence[_Machine], judging: Judging
+) -> list[tuple[_Machine, set[str]]]:
+    """Return the machines on which `fix` could run, best first, each with the ids of the root findings it would see.
+
+    First comes each machine by itself, where `fix` sees only what a diagnosis of that machine's bundle shows. Last
+    comes a machine with SSH to the others, where it sees all root findings of the ``report``.
+    """
     codes = {reported.code for reported in report.findings}
     checks = [check for check in load_checks(None, judging).checks if check.code in codes]
-    # in order of preference: each machine, with the ids of the root findings that `fix` would see there
     candidates = []
     for origin, machine in zip(origins, machines, strict=True):
         local_cluster = cluster_of(read_bundle(origin.path).snapshot)
         local_report = diagnose(checks, local_cluster, judging=judging)
         candidates.append((machine, {reported.id for reported in local_report.roots}))
     candidates.append((_with_ssh(machines), {reported.id for reported in report.roots}))
-    offers: dict[str, ReportedFinding] = {}
-    for machine, visible_ids in candidates:
-        for reported in _with_offers(report, cluster, machine).roots:
-            has_offer = any(remedy.fix_arguments for remedy in reported.finding.remedies)
-            if has_offer and reported.id in visible_ids and reported.id not in offers:
-                offers[reported.id] = _finding_for_machine(machine, reported, cluster)
-    return offers
+    return candidates
 
 
 def _machine_for(reported: ReportedFinding, machines: Sequence[_Machine]) -> _Machine:
@@ -248,22 +258,32 @@ def _remedy_for_machine(machine: _Machine, remedy: Remedy, code: str, cluster: C
         fix = Command(arguments, node=machine.host.name)
         return replace(remedy, commands=(fix,))
 
-    # If other commands name their node, one without a node would be labelled "this machine". That is wrong for the
-    # reader of a bundle, so name the collecting machine.
-    names_nodes = any(command.node for command in remedy.commands if isinstance(command, Command))
-    default_node = machine.host.name if names_nodes else None
+    default_node = _node_of_unlabelled_commands(machine, remedy)
     commands = list(remedy.commands)
     for index, command in enumerate(remedy.commands):
         if isinstance(command, Command):
             node = command.node or default_node
             commands[index] = replace(command, arguments=adapt(command.arguments), then=adapt(command.then), node=node)
-
-    # the host of the `fix` command; it is marked if that command may contain pseudonyms
-    fix_host = None
-    if remedy.fix_arguments:
-        has_pseudonyms = machine.host.has_pseudonyms and any(map(may_have_pseudonym, remedy.fix_arguments))
-        fix_host = replace(machine.host, has_pseudonyms=has_pseudonyms)
+    fix_host = _host_of_fix_command(machine, remedy)
     return replace(remedy, commands=tuple(commands), fix_arguments=adapt(remedy.fix_arguments), fix_host=fix_host)
+
+
+def _node_of_unlabelled_commands(machine: _Machine, remedy: Remedy) -> str | None:
+    """Return the label for those commands of a remedy that name no node; ``None`` if no command names one.
+
+    Next to commands that name their node, such a command would be labelled "this machine". But the reader of a bundle
+    is elsewhere, so the label must name the ``machine`` that has collected the bundle.
+    """
+    names_nodes = any(command.node for command in remedy.commands if isinstance(command, Command))
+    return machine.host.name if names_nodes else None
+
+
+def _host_of_fix_command(machine: _Machine, remedy: Remedy) -> CommandHost | None:
+    """Return where to type a remedy's `fix` command, and whether it may contain pseudonyms; ``None`` if it has none."""
+    if not remedy.fix_arguments:
+        return None
+    has_pseudonyms = machine.host.has_pseudonyms and any(map(may_have_pseudonym, remedy.fix_arguments))
+    return replace(machine.host, has_pseudonyms=has_pseudonyms)
 
 
 def _arguments_for_machine(machine: _Machine, cluster: Cluster, command: tuple[str, ...]) -> tuple[str, ...]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection, Iterable
+from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from functools import partial
 from typing import Final
 
@@ -70,9 +70,9 @@ class Sampler(Struct, frozen=True):
     async def judge(self, codes: Collection[str]) -> JudgedSample:
         """Run all checks, and confirm the findings of those with the ``codes`` on a second sample.
 
-        Checks that compare two samples get a second one too. If it confirms the findings, the first sample is reported.
-        If it refutes one, all checks run on a third sample, which is reported with a note on each finding that is gone.
-        After Ctrl-C, the first sample is reported as interrupted.
+        A sample is one reading of the cluster. The second one shows whether a finding was only transient. Checks
+        that decide by comparing two samples get a second one too. After Ctrl-C, the first sample is reported as
+        interrupted.
         """
         request = self.request
         began = now()
@@ -88,25 +88,49 @@ class Sampler(Struct, frozen=True):
         if not suspected and not comparing_checks:
             return first  # nothing needs a second sample
 
-        suspected_codes = {finding.code for finding in suspected}
-        repeated_checks = [check for check in self.checks if check.code in suspected_codes]
-        needs = _needed_evidence((*comparing_checks, *repeated_checks), cluster)
-        is_interrupted = await self._pause(taken_at)
-        if not is_interrupted:
-            gather_again = partial(self._gather_again, snapshot, needs)
-            snapshot, is_interrupted = await until_stopped(gather_again, request, stoppable=self.stoppable)
-        if is_interrupted:
+        needs = _needed_evidence((*comparing_checks, *self._checks_of(suspected)), cluster)
+        second_snapshot = await self._gather_after_pause(snapshot, needs, taken_at)
+        if second_snapshot is None:
             return replace(first, is_interrupted=True)
-        taken_at = now()
-        second = replace(cluster_of(snapshot), earlier=cluster.earlier)
-        both_samples = with_earlier(second, cluster)
-        # the comparing checks see both samples, and replace their first results. The repeated ones see only the second
-        outcomes = _with_replaced(first.outcomes, self._run_checks(comparing_checks, both_samples))
-        repeated_outcomes = self._run_checks(repeated_checks, second)
-        if not refutes(repeated_outcomes, first.outcomes, suspected):
-            return JudgedSample(outcomes, cluster, later=both_samples)
+        return await self._judge_second_sample(first, second_snapshot, suspected, comparing_checks)
 
-        # the related findings, the gaps and the overview of the first sample are outdated too
+    def _checks_of(self, findings: Iterable[ReportedFinding]) -> list[Check]:
+        """Return the checks that have reported the ``findings``."""
+        codes = {finding.code for finding in findings}
+        return [check for check in self.checks if check.code in codes]
+
+    async def _gather_after_pause(
+        self, first: Snapshot, needs: Collection[Kind], first_taken_at: float
+    ) -> Snapshot | None:
+        """Wait until a second sample is due, and take it with the evidence in ``needs``. ``None`` after Ctrl-C."""
+        is_interrupted = await self._pause(first_taken_at)
+        if is_interrupted:
+            return None
+        gather_again = partial(self._gather_again, first, needs)
+        second, is_interrupted = await until_stopped(gather_again, self.request, stoppable=self.stoppable)
+        return None if is_interrupted else second
+
+    async def _judge_second_sample(
+        self,
+        first: JudgedSample,
+        snapshot: Snapshot,
+        suspected: list[ReportedFinding],
+        comparing_checks: Sequence[Check],
+    ) -> JudgedSample:
+        """Test whether the ``suspected`` findings of the ``first`` sample persist in a second ``snapshot``.
+
+        If they all do, return the first sample. The ``comparing_checks``, which need two samples, get new results in
+        it. If a finding is gone, the related findings, the gaps and the overview of the first sample are outdated
+        too. So all checks run on a third sample, which is returned with a note on each finding that is gone.
+        """
+        taken_at = now()
+        second = replace(cluster_of(snapshot), earlier=first.cluster.earlier)
+        both_samples = with_earlier(second, first.cluster)
+        outcomes = _with_replaced(first.outcomes, self._run_checks(comparing_checks, both_samples))
+        repeated_outcomes = self._run_checks(self._checks_of(suspected), second)
+        if not refutes(repeated_outcomes, first.outcomes, suspected):
+            return JudgedSample(outcomes, first.cluster, later=both_samples)
+
         third = await self._judge_after_pause(taken_at)
         if third is None:
             return replace(first, is_interrupted=True)
@@ -116,20 +140,24 @@ class Sampler(Struct, frozen=True):
     def _findings_to_confirm(
         self, first: JudgedSample, codes: Collection[str], sample_seconds: float
     ) -> list[ReportedFinding]:
-        """Return the unmuted findings with these ``codes`` that may be transient; none if a node seems to hang.
+        """Return the unmuted findings with these ``codes`` that may be transient, and so need a second sample.
 
-        A node seems to hang if it is not up, and the ``first`` sample, which took ``sample_seconds``, reached the
-        timeout.
+        Return none without the network, or if a node seems to hang, because it would delay a second sample as it has
+        delayed the ``first``, which took ``sample_seconds``.
         """
         request = self.request
-        if not codes or not request.network:
-            return []
-        is_slow = sample_seconds >= request.seconds and not request.is_gentle
-        # a hanging node would delay the second sample too, but a cluster that is merely slow needs that sample most
-        if is_slow and not all(node.is_up for node in first.cluster.nodes):
+        if not codes or not request.network or self._seems_to_hang(first.cluster, sample_seconds):
             return []
         selected = [finding for finding in findings_to_confirm(first.outcomes) if finding.code in codes]
         return [finding for finding in selected if not has_mute(finding, request.judging.mutes)]
+
+    def _seems_to_hang(self, cluster: Cluster, sample_seconds: float) -> bool:
+        """Tell whether a node seems to hang: it is not up, and the sample, of ``sample_seconds``, reached the timeout.
+
+        If all nodes are up, the cluster is merely slow, and needs a second sample most.
+        """
+        is_slow = sample_seconds >= self.request.seconds and not self.request.is_gentle
+        return is_slow and not all(node.is_up for node in cluster.nodes)
 
     async def _judge_after_pause(self, last_sample_at: float) -> JudgedSample | None:
         """Run all checks on the next sample, without confirming their findings. Return ``None`` after Ctrl-C."""

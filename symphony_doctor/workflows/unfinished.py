@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from symphony_doctor.changes.join.record import Phase, RecordFile
 from symphony_doctor.changes.repairs.actions.procedure import is_irreversible, is_repeatable
 from symphony_doctor.changes.session import journal as journals
-from symphony_doctor.changes.session.journal import Journal, last_entry_by_step
+from symphony_doctor.changes.session.journal import Journal, JournalEntry, last_entry_by_step
 from symphony_doctor.changes.session.unfinished_work import PlannedWork, current_work, left_down
 from symphony_doctor.common.errors import InputError
 from symphony_doctor.legacy.unmarked_copies import unmarked_copy_warning
@@ -79,8 +79,7 @@ def _describe_fix(work: PlannedWork, report: Report, cluster: Cluster, journal: 
     if down:
         return _describe_stopped_nodes(work, down, cluster, journal)
 
-    current_ids = {finding.id for finding in report.findings}
-    unrepaired = _codes([finding_id for finding_id in work.findings if finding_id in current_ids])
+    unrepaired = _unrepaired_codes(work, report)
     if unrepaired:
         verb = "are" if len(unrepaired) > 1 else "is"
         return _unfinished_command(work, f"{join_names(unrepaired)} {verb} not repaired", work.arguments)
@@ -90,12 +89,23 @@ def _describe_fix(work: PlannedWork, report: Report, cluster: Cluster, journal: 
         state = f"its changes are not in effect until a restart of {join_names(waiting)}"
         return _unfinished_command(work, state, _with_access_options(work, "restart", *waiting, *work.permits))
 
-    skipped = {result.code for result in report.results_of(CheckStatus.SKIPPED)}
-    unchecked = [code for code in _codes(work.findings) if code in skipped]
+    unchecked = _unchecked_codes(work, report)
     if unchecked:
         state = f"this diagnosis cannot see whether it repaired {join_names(unchecked)}"
         return _unfinished_command(work, state, work.arguments)
     return None
+
+
+def _unrepaired_codes(work: PlannedWork, report: Report) -> Sequence[str]:
+    """Return the check codes of the findings that a `fix` was to repair, and that the ``report`` still has."""
+    current_ids = {finding.id for finding in report.findings}
+    return _codes([finding_id for finding_id in work.findings if finding_id in current_ids])
+
+
+def _unchecked_codes(work: PlannedWork, report: Report) -> list[str]:
+    """Return the check codes of the findings that a `fix` was to repair, and whose check the ``report`` skipped."""
+    skipped = {result.code for result in report.results_of(CheckStatus.SKIPPED)}
+    return [code for code in _codes(work.findings) if code in skipped]
 
 
 def _with_restore_points(work: PlannedWork, report: Report) -> PlannedWork:
@@ -148,19 +158,29 @@ def _half_done_step(work: PlannedWork, down: Sequence[str], directory: Path) -> 
     except InputError:
         return ""
     for step_id, entry in last_entry_by_step(entries).items():
-        is_interrupted_procedure = entry.action == PROCEDURE and entry.phase == journals.BEGAN
-        if step_id not in work.steps or not is_interrupted_procedure:
-            continue
-        procedure = entry.parameters.get("steps", "")
-        # Neither kind is to be undone. A new plan can continue a repeatable procedure, and the undo of an irreversible
-        # one would start nodes with empty stores.
-        if is_repeatable(procedure) or is_irreversible(procedure):
-            continue
-        # `before` has the notes for an undo: the step's nodes, and the files that it replaces
-        stopped_nodes = entry.before.get("nodes", ())
-        if entry.before.get("replaced") and set(down).issuperset(stopped_nodes):
+        if step_id in work.steps and _needs_undo(entry) and _replaces_files_on(entry, down):
             return step_id
     return ""
+
+
+def _needs_undo(last_entry: JournalEntry) -> bool:
+    """Tell whether a step's last journal entry shows an interrupted procedure that should be undone.
+
+    A repeatable procedure should not, because a new plan can continue it. Nor should an irreversible one, because its
+    undo would start nodes with empty stores.
+    """
+    is_interrupted_procedure = last_entry.action == PROCEDURE and last_entry.phase == journals.BEGAN
+    if not is_interrupted_procedure:
+        return False
+    procedure = last_entry.parameters.get("steps", "")
+    return not is_repeatable(procedure) and not is_irreversible(procedure)
+
+
+def _replaces_files_on(entry: JournalEntry, down: Sequence[str]) -> bool:
+    """Tell whether the step of a journal entry replaces files, and all its nodes are among those that are ``down``."""
+    # `before` has the notes for an undo: the step's nodes, and the files that it replaces
+    stopped_nodes = entry.before.get("nodes", ())
+    return bool(entry.before.get("replaced")) and set(down).issuperset(stopped_nodes)
 
 
 def _describe_half_done_step(

@@ -242,13 +242,9 @@ class CatchUp:
         The new archive has the format of the snapshot, and ``write`` gets its bytes.
         """
         catalog = self._catalog
-        is_selected = bytearray(len(catalog.sequences))
-        for rows in selection.rows.values():
-            for row in rows:
-                is_selected[row] = True
+        is_selected = self._selected_flags(selection)
         archived_rows = (row for row in range(len(self._blocks)) if is_selected[row])
-        spooled_rows = [row for row in range(len(self._blocks), len(is_selected)) if is_selected[row]]
-        spooled_rows.sort(key=catalog.sequences.__getitem__)
+        spooled_rows = self._selected_spooled_rows(is_selected)
         state = self._state_of(selection)
         if self._archive.is_tar:
             writer = TarWriter(self._archive, write, self._stream.name)
@@ -262,6 +258,20 @@ class CatchUp:
                 self._archive, write, state, map(catalog.span, archived_rows), self._read_spooled(spooled_rows)
             )
         return state
+
+    def _selected_flags(self, selection: MessageSelection) -> bytearray:
+        """Return one flag for each row of the catalog, which is set if the backup keeps the message of that row."""
+        is_selected = bytearray(len(self._catalog.sequences))
+        for rows in selection.rows.values():
+            for row in rows:
+                is_selected[row] = True
+        return is_selected
+
+    def _selected_spooled_rows(self, is_selected: bytearray) -> list[int]:
+        """Return the rows of the selected messages that were read after the snapshot, in the order of the stream."""
+        rows = [row for row in range(len(self._blocks), len(is_selected)) if is_selected[row]]
+        rows.sort(key=self._catalog.sequences.__getitem__)
+        return rows
 
     def _read_spooled(self, rows: list[int]) -> Iterator[ArchiveEntry]:
         """Yield the messages of some rows of the catalog from the spool file."""

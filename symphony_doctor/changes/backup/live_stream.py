@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+from collections.abc import Iterable
 from typing import Final
 
 import msgspec
@@ -77,14 +78,24 @@ async def read_stream(client: JetStreamClient, name: str, seconds: float = ELECT
     listed_consumers, unanswered = await client.pages(
         f"$JS.API.CONSUMER.LIST.{name}", ListPage[ConsumerInfo], ELECTION_SECONDS
     )
-    # an offline consumer can be listed too, with its configuration and without a name
-    ephemeral_names = {consumer.config.get("name") for consumer in listed_consumers if not is_durable(consumer.config)}
-    online_by_name = {consumer.name: consumer for consumer in listed_consumers if consumer.name}
-    online = sorted(online_by_name.values(), key=lambda consumer: consumer.name)
+    online = _online_consumers(listed_consumers)
     return LiveStream(
         info,
         consumers=tuple(consumer for consumer in online if is_durable(consumer.config)),
-        unanswered=tuple(consumer for consumer in unanswered if consumer not in ephemeral_names),
+        unanswered=_without_ephemeral(unanswered, listed_consumers),
         positions=source_positions,
         ephemeral=tuple(consumer for consumer in online if not is_durable(consumer.config)),
     )
+
+
+def _online_consumers(listed: Iterable[ConsumerInfo]) -> list[ConsumerInfo]:
+    """Return the consumers that are online, each once and sorted by name. A server lists offline ones with no name."""
+    online_by_name = {consumer.name: consumer for consumer in listed if consumer.name}
+    return sorted(online_by_name.values(), key=lambda consumer: consumer.name)
+
+
+def _without_ephemeral(names: Iterable[str], listed: Iterable[ConsumerInfo]) -> tuple[str, ...]:
+    """Return the ``names`` of consumers, except those that a server has ``listed`` with an ephemeral configuration."""
+    # the entry of an offline consumer has its name only in the configuration
+    ephemeral_names = {consumer.config.get("name") for consumer in listed if not is_durable(consumer.config)}
+    return tuple(name for name in names if name not in ephemeral_names)

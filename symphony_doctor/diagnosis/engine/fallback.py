@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Container, Iterator, Sequence
 from itertools import chain
 
 from symphony_doctor.diagnosis.engine.explain import explain
@@ -45,12 +45,21 @@ def _redundant_findings(outcomes: Sequence[CheckOutcome]) -> set[tuple[str, Find
     # the accounts and streams among these subjects; a consumer counts as its stream
     faulty_objects = set(chain.from_iterable(map(_objects, faulty_subjects)))
 
-    def is_covered(subject: Subject) -> bool:
-        return subject in faulty_objects or Subject("account", subject.account or "") in faulty_subjects
+    return {(item.code, item.finding) for item in fallbacks if _adds_nothing(item, faulty_objects, faulty_subjects)}
 
-    return {
-        (item.code, item.finding) for item in fallbacks if item.cause is not None or is_covered(item.finding.subject)
-    }
+
+def _adds_nothing(
+    fallback: ReportedFinding, faulty_objects: Container[Subject], faulty_subjects: Container[Subject]
+) -> bool:
+    """Tell whether other findings already explain or cover the finding of a catch-all check.
+
+    ``faulty_subjects`` are the subjects of the warnings and errors of specific checks. ``faulty_objects`` are the
+    streams and accounts among them, where a consumer counts as its stream.
+    """
+    if fallback.cause is not None:
+        return True
+    subject = fallback.finding.subject
+    return subject in faulty_objects or Subject("account", subject.account or "") in faulty_subjects
 
 
 def _subjects_of_specific_faults(findings: Sequence[ReportedFinding], fallback_ids: set[str]) -> set[Subject]:

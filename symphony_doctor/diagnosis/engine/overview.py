@@ -16,7 +16,7 @@ from symphony_doctor.model.evidence import EvidenceState, Missing, Reason, Seen
 from symphony_doctor.model.jetstream import Replica
 from symphony_doctor.model.lookup import account_name, items_of, leader_views, meta_leader, routes_between
 from symphony_doctor.model.overview import NodeState, NodeView, Overview, RouteState, RouteView, Verified
-from symphony_doctor.model.stored_copy import StoredCopy, is_named
+from symphony_doctor.model.stored_copy import StoredCopies, StoredCopy, is_named
 from symphony_doctor.model.timeline import DAY, Timeline
 
 _IN_MEMORY: Final = Missing.of(Reason.NOT_READ, "a memory stream", "has no files, and no request reads one replica")
@@ -144,13 +144,18 @@ def _state_by_configured_addresses(first: Node, second: Node) -> tuple[RouteStat
         probe = route.probe
         if isinstance(probe, Missing) and probe.state is not EvidenceState.NOT_ASKED:
             return RouteState.BROKEN, f"{route.address}, configured on {name}: {probe.why}"
-    if any(isinstance(route.probe, Seen) for _, route in configured):
-        return RouteState.UNKNOWN, "configured, and its address responds; unknown whether it is open"
+    return RouteState.UNKNOWN, _describe_unknown_route(first, second, [route for _, route in configured])
+
+
+def _describe_unknown_route(first: Node, second: Node, configured: list[ConfiguredRoute]) -> str:
+    """Say how much is known about the route between two nodes, from the routes ``configured`` on one to the other."""
+    if any(isinstance(route.probe, Seen) for route in configured):
+        return "configured, and its address responds; unknown whether it is open"
     if configured:
-        return RouteState.UNKNOWN, "configured; unknown whether it is open"
+        return "configured; unknown whether it is open"
     if all(isinstance(node.configured_routes, Seen) for node in (first, second)):
-        return RouteState.UNKNOWN, "configured on neither node; unknown whether it exists"
-    return RouteState.UNKNOWN, "unknown"
+        return "configured on neither node; unknown whether it exists"
+    return "unknown"
 
 
 def _reports_no_route(here: Node, there: Node) -> bool:
@@ -174,9 +179,21 @@ def verified_of(cluster: Cluster) -> Verified | None:
     request = next((store for store in stores.values() if store.is_requested), None)
     if request is None:
         return None
+    return _sum_up_verification(cluster, stores, request)
+
+
+def _replicas_that_were_read(replicas: Iterable[StoredCopy]) -> list[StoredCopy]:
+    """Return the replicas that `verify` could read. Each of the others has the reason in ``unverified``."""
+    return [replica for replica in replicas if replica.unverified is None]
+
+
+def _sum_up_verification(cluster: Cluster, stores: dict[str, StoredCopies], request: StoredCopies) -> Verified:
+    """Count the replicas that `verify` has read in the ``stores``, which are by node name, and what it has left out.
+
+    ``request`` is a result that has the stream names which the user gave.
+    """
     all_replicas = list(chain.from_iterable(store.copies for store in stores.values()))
-    # ``unverified`` is the reason why a replica could not be read
-    read_replicas = [replica for replica in all_replicas if replica.unverified is None]
+    read_replicas = _replicas_that_were_read(all_replicas)
     return Verified(
         nodes=tuple(name for name, store in stores.items() if _was_any_read(store.copies)),
         streams=len({(replica.account, replica.stream) for replica in read_replicas}),

@@ -47,11 +47,23 @@ def seconds_until_futile(report: Report, cluster: Cluster, checks: Iterable[Chec
     root_codes = {root.code for root in _without_notes(report.roots)}
     if _awaits_evidence(report) or not root_codes.issubset(operator_only_checks):
         return None
-    # these findings could pass by themselves, but a root cause that needs the operator explains them
-    symptoms = [finding for finding in _without_notes(report.findings) if finding.code not in operator_only_checks]
+    symptoms = _findings_that_can_pass(report, operator_only_checks)
+    # a symptom stays only as long as its cause does, so waiting may help unless errors explain all symptoms
     if not _are_all_caused_by_errors(symptoms, report):
         return None
-    root_checks = [operator_only_checks[code] for code in root_codes]
+    return _seconds_to_settle(cluster, [operator_only_checks[code] for code in root_codes], symptoms)
+
+
+def _findings_that_can_pass(report: Report, operator_only_codes: Collection[str]) -> list[ReportedFinding]:
+    """Return the warnings and errors of a kind that can pass by itself: those whose check needs no operator."""
+    return [finding for finding in _without_notes(report.findings) if finding.code not in operator_only_codes]
+
+
+def _seconds_to_settle(cluster: Cluster, root_checks: list[Check], symptoms: list[ReportedFinding]) -> float:
+    """Return how long to watch root causes that need an operator, before ``--wait`` gives up.
+
+    That is no time at all, unless they have ``symptoms`` that could still pass, or the cluster may still be changing.
+    """
     return SETTLING_SECONDS if symptoms or _may_still_change(cluster, root_checks) else 0.0
 
 

@@ -137,6 +137,15 @@ def _priority_refusal(pull: Pull, config: Mapping[str, Any]) -> PullRefusal | No
     version = config.get("metadata", {}).get("_nats.ver", "")
     if not pull.is_json or version not in PRIORITY_GROUPS:
         return None
+    if refusal := _option_of_other_policy(pull, config):
+        return refusal
+    if version in PULL_PRIORITIES and not 0 <= pull.priority <= _HIGHEST_PRIORITY:
+        return PullRefusal("priority", f"their priority is {pull.priority}", "Use a priority from 0 to 9 in the client")
+    return _priority_group_refusal(pull, config)
+
+
+def _option_of_other_policy(pull: Pull, config: Mapping[str, Any]) -> PullRefusal | None:
+    """Return a refusal if a pull has an option that needs another priority_policy than its consumer has."""
     policy = _priority_policy(config)
     if (pull.min_pending or pull.min_ack_pending) and policy != "overflow":
         reason = "they set min_pending or min_ack_pending, and its priority_policy is not overflow"
@@ -144,12 +153,15 @@ def _priority_refusal(pull: Pull, config: Mapping[str, Any]) -> PullRefusal | No
     if pull.id and policy != "pinned_client":
         reason = "they have the id of a pin, and its priority_policy is not pinned_client"
         return PullRefusal("pinned", reason, "Restart the client, or use a consumer with that policy")
-    if version in PULL_PRIORITIES and not 0 <= pull.priority <= _HIGHEST_PRIORITY:
-        return PullRefusal("priority", f"their priority is {pull.priority}", "Use a priority from 0 to 9 in the client")
-    if policy != "none" and pull.group not in config.get("priority_groups", ()):
-        reason = "their priority group is not one of its own" if pull.group else "they name no priority group"
-        return PullRefusal("group", reason, f"Let the client name one of its priority_groups: {_format_groups(config)}")
     return None
+
+
+def _priority_group_refusal(pull: Pull, config: Mapping[str, Any]) -> PullRefusal | None:
+    """Return a refusal if a consumer has a priority_policy, and a pull names none of its priority_groups."""
+    if _priority_policy(config) == "none" or pull.group in config.get("priority_groups", ()):
+        return None
+    reason = "their priority group is not one of its own" if pull.group else "they name no priority group"
+    return PullRefusal("group", reason, f"Let the client name one of its priority_groups: {_format_groups(config)}")
 
 
 def _priority_policy(config: Mapping[str, Any]) -> str:

@@ -505,28 +505,50 @@ class Pseudonyms:
         # without the punctuation and the quotes around it
         word = chunk.strip(_AROUND)
         before = match.string[max(0, match.start() - 24) : match.start()]
+        if chunk[0] in _QUOTES or word.lower() in self._known_names:
+            return self._replace_likely_name(chunk, word, before)
+        if _WITH_PORT.search(word) and _NAMES_NEXT.search(before):  # as in: leader mark:4222
+            return self.name(chunk)
+        if word.lower() not in self._vocabulary.english:
+            return self._replace_uncommon_word(chunk, word, before)
+        # a common word is a name only if it has a capital letter in the middle of a sentence
+        is_capitalised_inside = not word.islower() and _MID_SENTENCE.search(before)
+        return self.name(chunk) if is_capitalised_inside else chunk
+
+    def _replace_likely_name(self, chunk: str, word: str, before: str) -> str:
+        """Replace a chunk of text that is in quotes, or that is spelled like a user or a host of this cluster.
+
+        ``word`` is the chunk without its punctuation. The text ``before`` it decides whether the whole chunk is a
+        name, so the result is never cached.
+        """
+        if self._is_introduced_as_name(chunk, word, before) or self._is_capitalised_term(word, before):
+            return self.name(chunk)
+        return self._replace_chunk_without_context(chunk)
+
+    def _is_introduced_as_name(self, chunk: str, word: str, before: str) -> bool:
+        """Tell whether its quotes, or the text ``before`` it, show that a chunk of text is a name.
+
+        ``word`` is the chunk without its punctuation. Any word is a name in `user "mark"` and in `leader mark:4222`.
+        If the cluster has a user or a host called mark, the word is also a name in `"mark"` and in `Remote: mark`.
+        """
         is_quoted = chunk[0] in _QUOTES
-        is_known_name = word.lower() in self._known_names
-        # as in: user "mark", or: leader mark:4222
-        is_announced = (is_quoted or _WITH_PORT.search(word)) and _NAMES_NEXT.search(before)
-        # the evidence has a user or host "mark", and the text is: "mark", or: Remote: mark
-        is_used_as_name = is_known_name and (is_quoted or _INTRODUCED.search(before))
-        if is_announced or is_used_as_name:
-            return self.name(chunk)
+        if (is_quoted or _WITH_PORT.search(word)) and _NAMES_NEXT.search(before):
+            return True
+        return word.lower() in self._known_names and bool(is_quoted or _INTRODUCED.search(before))
 
-        # a common word with a capital letter in the middle of a sentence is a name
-        is_unsuspected = not is_known_name and not is_quoted
-        if is_unsuspected and word.lower() in self._vocabulary.english:
-            is_capitalised_inside = not word.islower() and _MID_SENTENCE.search(before)
-            return self.name(chunk) if is_capitalised_inside else chunk
-        # the same rule for the words that are known only in an exact spelling
-        if word in self._vocabulary.exact and word.istitle() and _MID_SENTENCE.search(before):
-            return self.name(chunk)
+    def _is_capitalised_term(self, word: str, before: str) -> bool:
+        """Tell whether a word of the exact-spelling vocabulary is capitalised inside a sentence, as a name is."""
+        return word in self._vocabulary.exact and word.istitle() and bool(_MID_SENTENCE.search(before))
 
+    def _replace_uncommon_word(self, chunk: str, word: str, before: str) -> str:
+        """Replace a chunk of text that is not common English. ``word`` is the chunk without its punctuation.
+
+        The result is cached, unless the text ``before`` the chunk has made it a name.
+        """
+        if self._is_capitalised_term(word, before):
+            return self.name(chunk)
         replaced = self._replace_chunk_without_context(chunk)
-        # the result for a quoted word or a known name depends on the text before it, so it is not cached
-        if is_unsuspected:
-            self._chunk_cache[chunk] = replaced
+        self._chunk_cache[chunk] = replaced
         return replaced
 
     def _replace_chunk_without_context(self, chunk: str) -> str:
@@ -663,9 +685,7 @@ class Pseudonyms:
         too. A technical word (``TERMS``), such as ``admin``, stays unless the part ``is_name``, and so could identify
         someone. The ``_NUMBERED_TERMS``, such as ``tls`` and ``sha``, always stay, even with a number.
         """
-        is_separator = part[0] in "-_"
-        is_letter = len(part) == 1 and part.isascii()
-        if is_separator or is_letter or part in self._issued or _NUMBER.fullmatch(part):
+        if self._identifies_nobody(part):
             return part
         lower = part.lower()
         if lower in TERMS and (not is_name or lower in _NUMBERED_TERMS):
@@ -675,8 +695,17 @@ class Pseudonyms:
         if numbered is None:
             return self._atom(part)
         stem, number = numbered.groups()
-        is_stem_harmless = stem in self._issued or len(stem) == 1 or stem.lower() in _NUMBERED_TERMS
-        return part if is_stem_harmless else self._atom(stem) + number
+        return part if self._is_harmless_stem(stem) else self._atom(stem) + number
+
+    def _identifies_nobody(self, part: str) -> bool:
+        """Tell whether a part of a word is a separator, a single ASCII character, a number, or a pseudonym already."""
+        is_separator = part[0] in "-_"
+        is_letter = len(part) == 1 and part.isascii()
+        return is_separator or is_letter or part in self._issued or bool(_NUMBER.fullmatch(part))
+
+    def _is_harmless_stem(self, stem: str) -> bool:
+        """Tell whether the text before a number can stay: a pseudonym, one letter (``n1``), or a term (``sha256``)."""
+        return stem in self._issued or len(stem) == 1 or stem.lower() in _NUMBERED_TERMS
 
     def _atom(self, name: str) -> str:
         """Return the pseudonym of one word. Letters and digits alternate, so that no real word arises by chance."""

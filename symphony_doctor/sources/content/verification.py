@@ -18,7 +18,7 @@ from typing import Final, TypeAlias
 from msgspec.structs import replace
 
 from symphony_doctor.model.evidence import NOT_ASKED, Evidence, Missing, Reason, Seen
-from symphony_doctor.model.jetstream import StreamDirectory, StreamState
+from symphony_doctor.model.jetstream import StreamConfig, StreamDirectory, StreamState
 from symphony_doctor.model.lookup import items_of, streams_with_rebuilt_index
 from symphony_doctor.model.policy import SYSTEM_BUCKETS
 from symphony_doctor.model.stored_copy import Affected, BlockDamage, StoredCopies, StoredCopy, is_named
@@ -211,30 +211,42 @@ class _StoreVerifier:
         key = (directory.account, directory.name)
         store = node.store.get().path
         state = states.get((server, *key))
-        unverified = None
+        config = self._config_if_verifiable(directory, store, state)
+        if isinstance(config, Missing):
+            self._results[node.directory][key] = StoredCopy(*key, unverified=config)
+            return
+        leader_state = states.get((state.leader, *key)) if state is not None else None
+        replica = ReplicaDirectory(
+            node.directory,
+            files,
+            f"{store}/{directory.account}/streams",
+            config,
+            state,
+            # a process runs on this directory, so it is not a copy that was made earlier
+            is_live=_is_known_to_run(node),
+            # the leader counts this replica as up to date
+            is_current=server in _current_servers(leader_state),
+            # other nodes run, and this one does not
+            is_left_behind=is_any_up and server is None,
+        )
+        self._replicas_by_stream.setdefault(key, []).append(replica)
+        self._results[node.directory][key] = None  # the result follows once the replica is read
+
+    def _config_if_verifiable(
+        self, directory: StreamDirectory, store: str, state: StreamState | None
+    ) -> StreamConfig | Missing:
+        """Return the stream configuration of a replica in the directory ``store``, or why the replica is not verified.
+
+        ``state`` is what its server reports. An ordinary diagnosis skips a large replica, but `verify` does not.
+        """
         if directory.encrypted:
-            unverified = Missing.of(Reason.ENCRYPTED)
-        elif directory.config is None or directory.config.name != directory.name:
-            unverified = Missing.of(Reason.NOT_READ, directory.path(store), "has no readable meta.inf of this stream")
-        elif self._verification is None and state is not None and state.stored_bytes > _MAX_BYTES_IN_DIAGNOSIS:
-            unverified = _too_large(directory.name)
-        else:
-            leader_state = states.get((state.leader, *key)) if state is not None else None
-            replica = ReplicaDirectory(
-                node.directory,
-                files,
-                f"{store}/{directory.account}/streams",
-                directory.config,
-                state,
-                # a process runs on this directory, so it is not a copy that was made earlier
-                is_live=_is_known_to_run(node),
-                # the leader counts this replica as up to date
-                is_current=server in _current_servers(leader_state),
-                # other nodes run, and this one does not
-                is_left_behind=is_any_up and server is None,
-            )
-            self._replicas_by_stream.setdefault(key, []).append(replica)
-        self._results[node.directory][key] = None if unverified is None else StoredCopy(*key, unverified=unverified)
+            return Missing.of(Reason.ENCRYPTED)
+        if directory.config is None or directory.config.name != directory.name:
+            return Missing.of(Reason.NOT_READ, directory.path(store), "has no readable meta.inf of this stream")
+        is_ordinary_diagnosis = self._verification is None
+        if is_ordinary_diagnosis and state is not None and state.stored_bytes > _MAX_BYTES_IN_DIAGNOSIS:
+            return _too_large(directory.name)
+        return directory.config
 
     def result(self, node: NodeFiles, failure: Missing) -> Evidence[StoredCopies]:
         """Return the results for the replicas of a node. Those that were not reached have the reason ``failure``."""

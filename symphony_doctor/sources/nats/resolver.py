@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from symphony_doctor.formats.nats.api_responses import Whole
 from symphony_doctor.formats.position import NOT_JSON
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
-from symphony_doctor.model.identity import Token
+from symphony_doctor.model.identity import Flaw, Token
 from symphony_doctor.model.names import is_account_key
 from symphony_doctor.model.server import Server
 from symphony_doctor.sources.deadline import Deadline
@@ -245,7 +245,7 @@ async def fetch_pack(connection: Connection, reading: QueryContext, deadline: De
     if not connection.permits(PACK):
         return ResolverPack(Missing.of(Reason.NOT_ALLOWED, "CLAIMS.PACK"))
     session = reading.session
-    tokens_by_digest = session.tokens if session is not None and session.tokens else reading.known_accounts()
+    tokens_by_digest = _tokens_to_offer(reading)
     pack = await request_pack(connection, tokens_by_digest, deadline)
     if pack is None:
         return ResolverPack(
@@ -253,15 +253,26 @@ async def fetch_pack(connection: Connection, reading: QueryContext, deadline: De
         )
     # an empty pack means that the resolver has exactly the offered JWTs, so they stay the result
     if pack:
-        tokens_by_digest = {
-            sha256(text).digest(): reading.token(text.decode("ascii", "replace")) for text in pack.values()
-        }
+        tokens_by_digest = _decode_pack(pack, reading)
     if not tokens_by_digest:
         return ResolverPack(_why_empty("CLAIMS.PACK"))
     if session is not None:
         session.tokens = tokens_by_digest
     tokens = tuple(token for token in tokens_by_digest.values() if isinstance(token, Token))
     return ResolverPack(Seen(tokens, "CLAIMS.PACK", read_at=time.time()))
+
+
+def _tokens_to_offer(reading: QueryContext) -> Mapping[bytes, Token | Flaw]:
+    """Return the account JWTs that a resolver probably has, by digest: those of the last sample, or of the files."""
+    session = reading.session
+    if session is not None and session.tokens:
+        return session.tokens
+    return reading.known_accounts()
+
+
+def _decode_pack(pack: Mapping[str, bytes], reading: QueryContext) -> dict[bytes, Token | Flaw]:
+    """Decode the JWTs that a resolver has sent, and return them by the SHA-256 digest of their text."""
+    return {sha256(text).digest(): reading.token(text.decode("ascii", "replace")) for text in pack.values()}
 
 
 async def complete_pack(

@@ -146,23 +146,55 @@ def container_failure(host: ContainerHost, where: str, printed: str, status: int
         return missing
     if "docker daemon" in lower:
         why = "the Docker daemon does not respond, or this user has no access to it. Try `docker ps`"
-    elif "no such container" in lower or "(notfound)" in lower:
+    elif _reports_unknown_container(lower):
         list_command = "kubectl get pods --all-namespaces" if host.is_pod else "docker ps --all"
         why = f"the container does not exist. `{list_command}` lists all"
-    elif "is not running" in lower or "container not found" in lower or "is restarting" in lower:
-        advice = "Use --debug-pods to read its volumes" if host.is_pod else "Start it, or read its log"
-        why = f"the container is not running. {advice}"
-        printed = ""  # the program's own message would add nothing
-    # a shell's exit statuses for a program that cannot be executed, or is not found
-    elif status in {126, 127} or "executable file not found" in lower or "no such file or directory" in lower:
-        alternative = "--debug-pods busybox" if host.is_pod else "--node with the directory of its volume"
-        return Missing.of(Reason.NO_SHELL, where, alternative + quote_error_output(host.program, printed))
-    elif "connection to the server" in lower or "unable to connect to the server" in lower:
-        why = "the Kubernetes API server does not respond. Try `kubectl cluster-info`"
+    elif _reports_stopped_container(lower):
+        return _stopped_container_failure(host, where)
+    elif _reports_missing_shell(lower, status):
+        return _missing_shell_failure(host, where, printed)
     else:
-        status_text = "" if status is None else f" ({host.program} exit status {status})"
-        why = f"the connection was lost{status_text}. Try `{host.command} true`"
+        why = _describe_lost_connection(host, lower, status)
     return Missing.of(Reason.NO_CONNECTION, where, why + quote_error_output(host.program, printed))
+
+
+def _reports_unknown_container(lower_output: str) -> bool:
+    """Tell whether the error output of docker or kubectl, in lower case, says that no container has that name."""
+    return "no such container" in lower_output or "(notfound)" in lower_output
+
+
+def _reports_stopped_container(lower_output: str) -> bool:
+    """Tell whether the error output of docker or kubectl, in lower case, says that the container does not run."""
+    return "is not running" in lower_output or "container not found" in lower_output or "is restarting" in lower_output
+
+
+def _reports_missing_shell(lower_output: str, status: int | None) -> bool:
+    """Tell whether the exit status or the lower-case error output of docker or kubectl shows that there is no shell."""
+    # the exit statuses for a program that cannot be executed, or is not found
+    if status in {126, 127}:
+        return True
+    return "executable file not found" in lower_output or "no such file or directory" in lower_output
+
+
+def _stopped_container_failure(host: ContainerHost, where: str) -> Missing:
+    """Report that a container is not running, and what to do. The message of docker or kubectl would add nothing."""
+    advice = "Use --debug-pods to read its volumes" if host.is_pod else "Start it, or read its log"
+    why = f"the container is not running. {advice}"
+    return Missing.of(Reason.NO_CONNECTION, where, why)
+
+
+def _missing_shell_failure(host: ContainerHost, where: str, printed: str) -> Missing:
+    """Report that a container has no shell, with the option that reads its files without one."""
+    alternative = "--debug-pods busybox" if host.is_pod else "--node with the directory of its volume"
+    return Missing.of(Reason.NO_SHELL, where, alternative + quote_error_output(host.program, printed))
+
+
+def _describe_lost_connection(host: ContainerHost, lower_output: str, status: int | None) -> str:
+    """Say that the connection to Kubernetes or to a container has failed, and which command tests it."""
+    if "connection to the server" in lower_output or "unable to connect to the server" in lower_output:
+        return "the Kubernetes API server does not respond. Try `kubectl cluster-info`"
+    status_text = "" if status is None else f" ({host.program} exit status {status})"
+    return f"the connection was lost{status_text}. Try `{host.command} true`"
 
 
 def missing_permission(where: str, printed: str) -> Missing | None:

@@ -172,6 +172,13 @@ class RemoteFiles(FileSystem):
         is_readable_directory = status.kind == "d" and status.readable
         if not is_readable_directory:
             return self._failure(status, where, "a directory")
+        return self._cached_names(key, where, limit)
+
+    def _cached_names(self, key: str, where: str, limit: int) -> Evidence[tuple[str, ...]]:
+        """Return the sorted names in a directory that the host has listed, unless there are more than ``limit``.
+
+        ``key`` is the directory's path in the cache, and ``where`` is its path as the caller wrote it.
+        """
         entries = self.facts.names[key]
         if len(entries) > limit:
             return Missing.of(Reason.TOO_MANY_ENTRIES, where, f"{limit:,}")

@@ -6,7 +6,7 @@ import json
 import secrets
 import shutil
 import tempfile
-from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from functools import partial
 from pathlib import Path
@@ -108,16 +108,11 @@ async def restore_test(
     manifest = backup.manifest
     failed = dict[Key, str]()
     passed = list[LoadedStream]()
-    # each stream gets a separate account, so that equal names do not collide, and none copies from another
-    stream_by_account = {
-        f"A{index}": saved for index, saved in enumerate(manifest.streams) if saved.archive is not None
-    }
+    stream_by_account = _assign_test_accounts(manifest)
     account_configs = {
         name: _account_config(account_limits(backup, saved.account), saved) for name, saved in stream_by_account.items()
     }
-    # one server suffices, unless a consumer demands several replicas
-    max_replicas = max((_required_replicas(saved) for saved in stream_by_account.values()), default=1)
-    server_count = min(_MAX_SERVERS, max_replicas)
+    server_count = _count_needed_servers(stream_by_account.values())
 
     with tempfile.TemporaryDirectory(prefix="symphony-doctor-restore-") as directory:
         _require_space(Path(directory), list(stream_by_account.values()))
@@ -125,10 +120,7 @@ async def restore_test(
             _temporary_servers(Path(directory), server_count, manifest.limits, account_configs) as log_in,
             log_in(user=_SYSTEM_ACCOUNT) as system,
         ):
-            reported = system.nats.connected_server_version
-            version = f"{reported.major}.{reported.minor}.{reported.patch}"
-            if any(needs_new_server(saved, version) for saved in stream_by_account.values()):
-                raise InputError(f"the backup needs nats-server 2.15 or later for the restore test; found {version}")
+            version = _require_server_version(system, stream_by_account.values())
 
             async def test_account(account: str) -> None:
                 """Test the one stream of a temporary account, and add it to ``passed`` or ``failed``."""
@@ -142,10 +134,7 @@ async def restore_test(
                 except FAILURES as error:
                     failed[stream_by_account[account].key] = str(error)
 
-            small = [account for account, saved in stream_by_account.items() if saved.bytes <= _SMALL_STREAM_BYTES]
-            large = [account for account, saved in stream_by_account.items() if saved.bytes > _SMALL_STREAM_BYTES]
-            await for_each(test_account, small, at_once=8)
-            await for_each(test_account, large, at_once=1)
+            await _test_small_streams_first(test_account, stream_by_account)
 
     return RestoreTestResult(
         server_version=version,
@@ -157,6 +146,39 @@ async def restore_test(
         not_tested=list(_untested_aspects(manifest, version, account_configs.values())),
         gaps=known_gaps | {loaded.saved.key: loaded.gap for loaded in passed if loaded.gap},
     )
+
+
+def _assign_test_accounts(manifest: BackupManifest) -> dict[str, SavedStream]:
+    """Return the streams that have an archive, each by the name of a temporary account of its own.
+
+    In separate accounts, streams with equal names do not collide, and no stream copies from another.
+    """
+    return {f"A{index}": saved for index, saved in enumerate(manifest.streams) if saved.archive is not None}
+
+
+def _count_needed_servers(streams: Iterable[SavedStream]) -> int:
+    """Return how many servers a restore test starts: one, unless a consumer demands several replicas."""
+    max_replicas = max((_required_replicas(saved) for saved in streams), default=1)
+    return min(_MAX_SERVERS, max_replicas)
+
+
+def _require_server_version(client: JetStreamClient, streams: Iterable[SavedStream]) -> str:
+    """Return the version of the connected server. Raises ``InputError`` if it is too old to load a saved stream."""
+    reported = client.nats.connected_server_version
+    version = f"{reported.major}.{reported.minor}.{reported.patch}"
+    if any(needs_new_server(saved, version) for saved in streams):
+        raise InputError(f"the backup needs nats-server 2.15 or later for the restore test; found {version}")
+    return version
+
+
+async def _test_small_streams_first(
+    test_account: Callable[[str], Coroutine[Any, Any, None]], stream_by_account: dict[str, SavedStream]
+) -> None:
+    """Call ``test_account`` for the account of each stream: eight small streams at once, then each large one alone."""
+    small = [account for account, saved in stream_by_account.items() if saved.bytes <= _SMALL_STREAM_BYTES]
+    large = [account for account, saved in stream_by_account.items() if saved.bytes > _SMALL_STREAM_BYTES]
+    await for_each(test_account, small, at_once=8)
+    await for_each(test_account, large, at_once=1)
 
 
 def _required_replicas(saved: SavedStream) -> int:
@@ -194,25 +216,38 @@ def _untested_aspects(
 def _account_config(limits: dict[str, Any], saved: SavedStream) -> dict[str, object]:
     """Translate the ``limits`` of an account JWT to the account settings of a test server, for one saved stream.
 
-    A JWT can have a tier of limits for each replica count, such as ``R3``. Use the stream's tier, else the first tier,
-    else the limits without tiers.
+    In both, -1 means unlimited. An account without ``limits`` only gets JetStream enabled.
     """
     if not limits:
         return {"jetstream": True}
-    tiers = limits.get("tiered_limits") or {}
-    tier = tiers.get(f"R{saved_replicas(saved)}")
-    if not tier:
-        first_tier = next(iter(tiers.values()), None)
-        tier = first_tier or limits
+    tier = _limits_for_stream(limits, saved)
     # the storage limit of a tier counts one replica, but that of a configured account counts all
-    factor = _required_replicas(saved) if tiers else 1
+    storage_factor = _required_replicas(saved) if limits.get("tiered_limits") else 1
+    jetstream = _jetstream_limits(tier, storage_factor)
+    return {"jetstream": jetstream, "limits": {"max_payload": limits.get("payload") or -1}}
+
+
+def _limits_for_stream(limits: dict[str, Any], saved: SavedStream) -> dict[str, Any]:
+    """Return those JetStream ``limits`` of an account JWT that apply to a saved stream.
+
+    A JWT can have a tier of limits for each replica count, such as ``R3``. Use the stream's tier, else the first tier,
+    else the limits without tiers.
+    """
+    tiers: dict[str, dict[str, Any]] = limits.get("tiered_limits") or {}
+    own_tier = tiers.get(f"R{saved_replicas(saved)}")
+    first_tier = next(iter(tiers.values()), None)
+    return own_tier or first_tier or limits
+
+
+def _jetstream_limits(tier: dict[str, Any], storage_factor: int) -> dict[str, Any]:
+    """Translate JetStream limits from a JWT to a server's configuration, with ``storage_factor`` times the storage."""
     jetstream = {}
     for storage in ("mem", "disk"):
         limit = tier.get(f"{storage}_storage") or 0
-        jetstream[storage] = max(-1, limit * factor)  # -1 means unlimited
+        jetstream[storage] = max(-1, limit * storage_factor)  # -1 means unlimited
     jetstream.update({key: tier[key] for key in _COPIED_ACCOUNT_LIMITS if tier.get(key)})
     jetstream["consumers"] = tier.get("consumer") or -1
-    return {"jetstream": jetstream, "limits": {"max_payload": limits.get("payload") or -1}}
+    return jetstream
 
 
 def _require_space(folder: Path, streams: Sequence[SavedStream]) -> None:

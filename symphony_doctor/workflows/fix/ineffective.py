@@ -23,15 +23,19 @@ def ineffective_remedies(rounds: Sequence[Round], final: Report) -> Iterator[tup
     remaining_ids = {reported.id for reported in final.findings}
     for round_ in reversed(rounds):
         earlier_by_id = {reported.id: reported for reported in round_.report.roots}
-        repaired_ids = earlier_by_id.keys() - remaining_ids
-        has_started_nodes = any(_controls_nodes(earlier_by_id[finding_id]) for finding_id in repaired_ids)
-        if has_started_nodes:
+        if _has_repaired_by_starting_nodes(earlier_by_id, remaining_ids):
             return
         for reported in final.roots:
             earlier = earlier_by_id.get(reported.id)
             if earlier is not None and reported.finding.nodes == earlier.finding.nodes:
                 for remedy in _remedies_tried_in_vain(earlier, reported, round_):
                     yield reported, remedy
+
+
+def _has_repaired_by_starting_nodes(earlier_by_id: dict[str, ReportedFinding], remaining_ids: set[str]) -> bool:
+    """Tell whether an earlier finding that has since disappeared had a remedy that starts or restarts nodes."""
+    repaired_ids = earlier_by_id.keys() - remaining_ids
+    return any(_controls_nodes(earlier_by_id[finding_id]) for finding_id in repaired_ids)
 
 
 def _controls_nodes(reported: ReportedFinding) -> bool:
@@ -47,7 +51,15 @@ def _remedies_tried_in_vain(before: ReportedFinding, after: ReportedFinding, rou
     if _has_restarted_in_vain(before, after, round_):
         if restart_remedy := first_remedy(after):
             yield restart_remedy
-        return
+    else:
+        yield from _remedies_of_vain_actions(before, after, round_)
+
+
+def _remedies_of_vain_actions(before: ReportedFinding, after: ReportedFinding, round_: Round) -> Iterator[Remedy]:
+    """Yield the remedies whose action a round has run to its end without repairing a finding.
+
+    The finding must propose the same remedy both ``before`` and ``after`` the round.
+    """
     applied_actions = _actions_without_effect(after, round_)
     if not applied_actions:
         return

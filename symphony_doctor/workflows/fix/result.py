@@ -54,31 +54,70 @@ async def report_result(
     """
     report = await _with_next_commands(report, session, progress, actions)
     has_failed = was_aborted or _has_failed(progress, report)
-    # Nothing has changed, so no new diagnosis is needed. Return the whole report only if `fix` had nothing to do,
-    # because a person then needs its findings.
     if shown and not progress.has_changed:
-        if _needs_full_report(session, progress, report):
-            return RepairResult(report, shown=report, has_failed=has_failed)
-        # the plan has shown the findings, so the next command is enough
-        if report.timeouts:
-            session.dialogue.notify(f"{timeout_text(report)}, so the diagnosis is incomplete.")
-        _print_next_command(session, report, chosen)
-        return RepairResult(report, shown=None, has_failed=has_failed)
+        # nothing has changed, so no new diagnosis is needed
+        shown_report = _conclude_without_changes(session, progress, report, chosen)
+        return RepairResult(report, shown=shown_report, has_failed=has_failed)
 
-    shown_report = report
-    hides_some_checks = not shown and len(chosen) < len(session.checks)
     if len(shown) > len(chosen):
-        wider_report = await _settled_report(session, progress, shown)
-        shown_report = await _with_next_commands(wider_report, session, progress, actions)
-        if report.is_healthy and not shown_report.is_healthy:
-            session.dialogue.notify("The selected checks pass, and decide the exit status. The whole cluster:")
-    elif hides_some_checks and progress.has_changed and progress.may_restart:
-        # the start of a node can cause errors that no selected check finds
-        await _print_unselected_errors(session, progress, actions, chosen)
-    # after steps or permitted restarts, list what is left to do by hand
+        final_report = await _diagnose_whole_cluster(session, progress, actions, shown, report)
+    else:
+        final_report = report
+        if not shown and _may_have_caused_unselected_errors(session, progress, chosen):
+            await _print_unselected_errors(session, progress, actions, chosen)
+    _print_manual_tasks(session, progress, final_report, is_shown=bool(shown))
+    return RepairResult(report, shown=final_report, has_failed=has_failed)
+
+
+def _conclude_without_changes(
+    session: ChangeSession, progress: RepairProgress, report: Report, chosen: Sequence[Check]
+) -> Report | None:
+    """End a `fix` that has changed nothing. Return the ``report`` if the caller should print it, or else ``None``.
+
+    If `fix` had nothing to do, a person needs the findings of the whole report. Otherwise the plan has shown the
+    findings already, and it is enough to print the next command.
+    """
+    if _needs_full_report(session, progress, report):
+        return report
+    if report.timeouts:
+        session.dialogue.notify(f"{timeout_text(report)}, so the diagnosis is incomplete.")
+    _print_next_command(session, report, chosen)
+    return None
+
+
+async def _diagnose_whole_cluster(
+    session: ChangeSession,
+    progress: RepairProgress,
+    actions: Mapping[str, Action],
+    checks: Sequence[Check],
+    selected_report: Report,
+) -> Report:
+    """Run more ``checks`` than the user has selected for the repair, and return their report.
+
+    Only the ``selected_report`` decides the exit status. So if that is healthy and the wider report is not, tell the
+    user why the command succeeds although it shows problems.
+    """
+    settled_report = await _settled_report(session, progress, checks)
+    wider_report = await _with_next_commands(settled_report, session, progress, actions)
+    if selected_report.is_healthy and not wider_report.is_healthy:
+        session.dialogue.notify("The selected checks pass, and decide the exit status. The whole cluster:")
+    return wider_report
+
+
+def _may_have_caused_unselected_errors(
+    session: ChangeSession, progress: RepairProgress, chosen: Sequence[Check]
+) -> bool:
+    """Tell whether a repair may have started nodes, which can cause errors that none of the ``chosen`` checks finds."""
+    return len(chosen) < len(session.checks) and progress.has_changed and progress.may_restart
+
+
+def _print_manual_tasks(session: ChangeSession, progress: RepairProgress, report: Report, *, is_shown: bool) -> None:
+    """List what is left to do by hand, if `fix` has run steps or was allowed to restart nodes.
+
+    ``is_shown`` means that the ``report`` itself is printed afterwards.
+    """
     if progress.outcomes or progress.may_restart:
-        session.dialogue.notify(manual_tasks_text(shown_report, is_shown=bool(shown), width=session.dialogue.width))
-    return RepairResult(report, shown=shown_report, has_failed=has_failed)
+        session.dialogue.notify(manual_tasks_text(report, is_shown=is_shown, width=session.dialogue.width))
 
 
 def _needs_full_report(session: ChangeSession, progress: RepairProgress, report: Report) -> bool:

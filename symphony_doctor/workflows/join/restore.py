@@ -14,6 +14,7 @@ from symphony_doctor.changes.join.text import wrapped
 from symphony_doctor.changes.session.session import ChangeSession
 from symphony_doctor.common.errors import DoctorError
 from symphony_doctor.common.polling import poll
+from symphony_doctor.model.backups import Backups
 from symphony_doctor.model.command import shell_line
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.words import first_few
@@ -62,16 +63,17 @@ async def _attach_newest_backups(streams: Sequence[LostStream], directories: Ite
         if isinstance(collected.backups, Seen):
             catalogues.append(collected.backups.value)
 
-    matched_streams = []
-    for stream in streams:
-        lookups = [catalogue.stream(stream.account, stream.name) for catalogue in catalogues]
-        backups = [backup for backup in lookups if backup is not None]
-        if backups:
-            newest = max(backups, key=lambda backup: backup.started_at)
-            matched_streams.append(replace(stream, backup=newest.folder))
-        else:
-            matched_streams.append(stream)
-    return tuple(matched_streams)
+    return tuple(_with_newest_backup(stream, catalogues) for stream in streams)
+
+
+def _with_newest_backup(stream: LostStream, catalogues: Iterable[Backups]) -> LostStream:
+    """Return a stream with the folder of its newest backup in the ``catalogues``; unchanged if they have none."""
+    lookups = [catalogue.stream(stream.account, stream.name) for catalogue in catalogues]
+    backups = [backup for backup in lookups if backup is not None]
+    if not backups:
+        return stream
+    newest = max(backups, key=lambda backup: backup.started_at)
+    return replace(stream, backup=newest.folder)
 
 
 def restore_lines(streams: Iterable[LostStream]) -> Iterator[str]:

@@ -15,6 +15,7 @@ from symphony_doctor.changes.backup.restore.origins import AnyStream, Key, in_wa
 from symphony_doctor.changes.backup.restore.plan import RestorePlan, StreamDecision
 from symphony_doctor.changes.backup.restore.result import RestoreResult
 from symphony_doctor.changes.backup.restore.sources import (
+    LastCopied,
     last_copied,
     may_lag,
     positions,
@@ -140,19 +141,28 @@ class FollowerHandler:
     def rounds(self) -> Iterator[list[StreamDecision]]:
         """Yield the plan's stream steps in rounds, so that a mirror is rebuilt only after its origin is restored.
 
-        The caller must finish a round before it takes the next, because each depends on the results so far. It omits
-        the streams that have already failed, and the mirrors whose origin should have been restored and was not.
+        The caller must finish a round before it takes the next, because each round depends on the results so far. A
+        round omits the streams that have already failed, and the mirrors whose origin should have been restored and
+        was not.
         """
         plan = self._plan
         origins_by_stream = {key: plan.index.origins(saved) for key, saved in self._planned.items()}
         round_by_stream = self._assign_rounds(origins_by_stream)
         for round_number in sorted({0, *round_by_stream.values()}):
-            not_restored = origins_by_stream.keys() - self._result.restored.keys()
-            without_origin = {key for key in plan.mirrors if not_restored.intersection(origins_by_stream.get(key, ()))}
-            failed = {key for key in origins_by_stream if plan.label(key) in self._result.failed}
-            skipped = without_origin | failed
+            skipped = self._streams_to_skip(origins_by_stream)
             steps = [step for step in plan.streams if round_by_stream.get(step.saved.key, 0) == round_number]
             yield [step for step in steps if step.saved.key not in skipped]
+
+    def _streams_to_skip(self, origins_by_stream: Mapping[Key, list[Key]]) -> set[Key]:
+        """Return the streams that have failed so far, and the mirrors whose origin is planned but not restored.
+
+        ``origins_by_stream`` has every stream that the plan restores, with the streams that it copies from.
+        """
+        plan = self._plan
+        not_restored = origins_by_stream.keys() - self._result.restored.keys()
+        without_origin = {key for key in plan.mirrors if not_restored.intersection(origins_by_stream.get(key, ()))}
+        failed = {key for key in origins_by_stream if plan.label(key) in self._result.failed}
+        return without_origin | failed
 
     def _assign_rounds(self, origins_by_stream: Mapping[Key, list[Key]]) -> dict[Key, int]:
         """Return the number of the round in which each stream is restored, starting at 0.
@@ -222,33 +232,29 @@ class FollowerHandler:
         reported_positions = await positions(client, info)
         last_messages = await last_copied(client, info.name, sources)
         start_by_index = {}
-        # ``stored_seq`` is the origin's sequence of the last message that the stream stores from a source, or 0
-        for index, (stored_seq, has_creation_time) in enumerate(last_messages):
-            source = sources[index]
-            is_other_origin = self._plan.index.find(account, source) != origin.key
-            # a named consumer keeps the position itself
-            if is_other_origin or source.get("consumer"):
+        for index, last_message in enumerate(last_messages):
+            if not self._depends_on_restore(account, sources[index], origin):
                 continue
-
-            current_position = _estimate_position(info, index, reported_positions[index], stored_seq)
+            current_position = _estimate_position(info, index, reported_positions[index], last_message.origin_seq)
             # the position from the first call counts, because the restore itself can move the source
             position = self._first_positions.setdefault((key, index), current_position)
             start = restored_origin.start_after(position)
 
-            # a server recognises a new origin by the creation time in the stored message, if there is such a message
-            detects_new_origin = is_new_server and (has_creation_time or not stored_seq)
-            if detects_new_origin:
+            if _detects_new_origin(last_message, is_new_server=is_new_server):
                 if not loaded:
                     start_by_index[index] = start
-            elif loaded and not restored_origin.can_resume(position, stored_seq):
-                sources[index] = with_equivalent_filters(source, loaded.loaded_at)
+            elif loaded and not restored_origin.can_resume(position, last_message.origin_seq):
+                sources[index] = with_equivalent_filters(sources[index], loaded.loaded_at)
                 start_by_index[index] = start
 
-        if start_by_index:
-            await client.update_stream(with_starts(info.config, start_by_index))
-            if loaded:
-                # the starts are needed only until the sources have used them
-                await remove_starts(client, info.config, start_by_index, is_new_server=is_new_server)
+        await _apply_starts(client, info.config, start_by_index, loaded, is_new_server=is_new_server)
+
+    def _depends_on_restore(self, account: str, source: Config, origin: SavedStream) -> bool:
+        """Tell whether the restore of ``origin`` can move a source of a stream in ``account`` to the wrong message.
+
+        That is so if the source copies from that origin, unless it names a consumer, which keeps the position itself.
+        """
+        return self._plan.index.find(account, source) == origin.key and not source.get("consumer")
 
     def _describe_origin(self, origin: SavedStream, loaded: LoadedStream | None) -> _RestoredOrigin:
         """Return the facts about an origin that decide where sources continue. ``loaded`` is set after its load."""
@@ -311,37 +317,34 @@ class FollowerHandler:
         sources = list(loaded.config["sources"])
         last_messages = await last_copied(client, saved.name, sources)
         starts = {}
-        # ``stored_seq`` is the origin's sequence of the last message that the stream stores from a source, or 0
-        for index, (stored_seq, has_creation_time) in enumerate(last_messages):
+        for index, last_message in enumerate(last_messages):
             origin_key = origin_keys[index]
-            is_origin_restored = origin_key in self._loaded_last_seq
-            has_unrelated_sequences = origin_key in self._plan.recreated and not is_origin_restored
-            # a named consumer keeps the position itself, and in a recreated origin the saved one means nothing
-            if sources[index].get("consumer") or has_unrelated_sequences:
+            if not self._needs_saved_position(sources[index], origin_key):
                 continue
-
-            saved_position = saved.positions[index] if index < len(saved.positions) else 0
-            position = max(stored_seq, saved_position)
+            position = _saved_position(saved, index, last_message)
             if not position:
                 # neither the backup nor a stored message shows the position
                 sources[index] = self._start_by_time(saved, sources[index])
                 continue
+            is_origin_restored = origin_key in self._loaded_last_seq
             if is_origin_restored:
                 # new messages follow the end of the restored origin, even if the source had copied beyond it
                 position = min(position, self._loaded_last_seq[origin_key])
 
-            would_skip = stored_seq > position
-            # a queue removes finished jobs, so it can have copied later ones than it stores
-            would_repeat_jobs = 0 < stored_seq < position and saved.config["retention"] != "limits"
-            resumes_wrongly = would_skip or would_repeat_jobs
-            # from NATS 2.15 on, a message names its origin's creation time, and does not count for a restored origin
-            is_message_ignored = has_creation_time and is_origin_restored
-            if resumes_wrongly and not is_message_ignored:
+            if _needs_other_filters(saved, last_message, position, is_origin_restored=is_origin_restored):
                 sources[index] = with_equivalent_filters(sources[index], loaded.loaded_at)
-            can_use_stored_message = stored_seq and not has_creation_time and not resumes_wrongly
-            if not can_use_stored_message:
+            if _needs_start_sequence(saved, last_message, position):
                 starts[index] = position + 1
         return sources, starts
+
+    def _needs_saved_position(self, source: Config, origin_key: Key) -> bool:
+        """Tell whether a source of a restored stream must be set to the position that it had when it was saved.
+
+        There are two exceptions. If the source names a consumer, that consumer keeps the position. If its origin was
+        created again since the backup and is not restored, the sequences there belong to other messages.
+        """
+        has_unrelated_sequences = origin_key in self._plan.recreated and origin_key not in self._loaded_last_seq
+        return not source.get("consumer") and not has_unrelated_sequences
 
     def _start_by_time(self, saved: SavedStream, source: Config) -> Config:
         """Return a source of a restored stream, set to start at the time of the stream's last saved message.
@@ -380,6 +383,71 @@ class FollowerHandler:
             if settings:
                 notes.append(f"a source keeps its position through {', '.join(settings)}")
         return notes
+
+
+def _detects_new_origin(last_message: LastCopied, *, is_new_server: bool) -> bool:
+    """Tell whether a server will notice by itself that the origin of a source was replaced by a new stream.
+
+    Only NATS 2.15 and later (``is_new_server``) can. If the stream stores a message from the source, the last such
+    message must name the time at which its origin was created, because the server compares that time.
+    """
+    return is_new_server and (last_message.has_creation_time or not last_message.origin_seq)
+
+
+async def _apply_starts(
+    client: JetStreamClient, config: Config, starts: dict[int, int], loaded: LoadedStream | None, *, is_new_server: bool
+) -> None:
+    """Give the sources of a stream start sequences, by the index of a source. Do nothing if ``starts`` is empty.
+
+    If their origin is ``loaded`` already, the sources can use the start sequences at once. So wait for that, and
+    remove the start sequences again.
+    """
+    if not starts:
+        return
+    await client.update_stream(with_starts(config, starts))
+    if loaded:
+        await remove_starts(client, config, starts, is_new_server=is_new_server)
+
+
+def _saved_position(saved: SavedStream, index: int, last_message: LastCopied) -> int:
+    """Return the origin's sequence up to which the source with this index had copied at the backup; 0 if unknown."""
+    recorded_position = saved.positions[index] if index < len(saved.positions) else 0
+    return max(last_message.origin_seq, recorded_position)
+
+
+def _resumes_wrongly(saved: SavedStream, last_message: LastCopied, position: int) -> bool:
+    """Tell whether a source would skip or repeat messages if it continued after its last stored message.
+
+    It should continue after the origin's sequence ``position``. Suppose that is 10. After a stored message 12, the
+    source would skip 11 and 12. A stored message 8 matters only in a queue, which removes finished jobs: the source
+    would copy the finished jobs 9 and 10 again.
+    """
+    would_skip = last_message.origin_seq > position
+    would_repeat_jobs = 0 < last_message.origin_seq < position and saved.config["retention"] != "limits"
+    return would_skip or would_repeat_jobs
+
+
+def _needs_other_filters(
+    saved: SavedStream, last_message: LastCopied, position: int, *, is_origin_restored: bool
+) -> bool:
+    """Tell whether a source's filters must change, so that the server ignores a misleading last stored message.
+
+    From NATS 2.15 on, that message names the time at which its origin was created. A restored origin has another
+    creation time, so the server then ignores the message anyway.
+    """
+    is_message_ignored = last_message.has_creation_time and is_origin_restored
+    return _resumes_wrongly(saved, last_message, position) and not is_message_ignored
+
+
+def _needs_start_sequence(saved: SavedStream, last_message: LastCopied, position: int) -> bool:
+    """Tell whether a source needs a start sequence to continue after the origin's sequence ``position``.
+
+    It needs none only if the server can rely on the last message that the stream stores from it. That message must
+    exist and lead to the right place. It must not name a creation time, which can make the server ignore it.
+    """
+    if not last_message.origin_seq or last_message.has_creation_time:
+        return True
+    return _resumes_wrongly(saved, last_message, position)
 
 
 def _estimate_position(info: StreamInfo, index: int, reported_seq: int, stored_seq: int) -> int:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Iterator
 from typing import Final
 
 from symphony_doctor.changes.backup.memory_streams import replay
@@ -57,12 +58,7 @@ async def prove(loader: Loader, saved: SavedStream, replicas: int, room: Room, l
     # if the servers cannot read the archive, a restore publishes (replays) the messages one by one instead
     is_replayed = loader.replays(saved)
     trial_size = saved.bytes if is_replayed else tar_size
-    # a failed upload of a tar file to several replicas can crash a server before 2.15
-    replica_counts = [1] if tar_size else sorted({1, replicas})
-    for count in replica_counts:
-        lacks_room = trial_size and not has_room_beside(room, saved, count, trial_size)
-        if lacks_room:
-            continue
+    for count in _trial_replica_counts(room, saved, replicas, trial_size, is_tar=bool(tar_size)):
         # one successful trial suffices; if the account's limits refuse this replica count, the next one is tried
         with ignoring(*LIMITS_OF_TIER), loader.archive(saved.archive) as file:
             if is_replayed:
@@ -73,8 +69,30 @@ async def prove(loader: Loader, saved: SavedStream, replicas: int, room: Room, l
                 await try_archive(client, {**config, "num_replicas": count}, file, head.state)
             return
 
-    # no trial stream fits, so the doctor reads the messages itself, and looks for one that a server would refuse
-    max_payload = client.max_payload if is_replayed else client.server_payload
+    # no trial stream fits, so the servers cannot judge the messages
+    await _prove_messages_locally(loader, saved, is_replayed=is_replayed)
+
+
+def _trial_replica_counts(
+    room: Room, saved: SavedStream, replicas: int, trial_size: int, *, is_tar: bool
+) -> Iterator[int]:
+    """Yield the replica counts with which a trial stream of ``trial_size`` bytes fits beside the existing stream.
+
+    One replica comes first, then the planned ``replicas``. A tar file is tried only with one replica, because a failed
+    upload of it to several can crash a server before 2.15.
+    """
+    counts = [1] if is_tar else sorted({1, replicas})
+    for count in counts:
+        if not trial_size or has_room_beside(room, saved, count, trial_size):
+            yield count
+
+
+async def _prove_messages_locally(loader: Loader, saved: SavedStream, *, is_replayed: bool) -> None:
+    """Read the saved messages of a stream on this machine, and raise ``RequestFailed`` if a server would refuse one.
+
+    ``is_replayed`` means that the restore publishes them one by one, so that the client's size limit applies.
+    """
+    max_payload = loader.client.max_payload if is_replayed else loader.client.server_payload
     refusal, _warning = await asyncio.to_thread(find_restore_problem, loader.backup, saved, max_payload)
     if refusal:
         raise RequestFailed(refusal)

@@ -73,15 +73,24 @@ async def make_way(
         info = await _close_to_clients(client, info, step.action, open_config)
         saved_last_seq = await save(info)
         latest_info = await client.find_stream(name)
-        is_writable = open_config.get("subjects") and not open_config.get("sealed")
-        # a client that declares its stream gives it its subjects back, so the copy could lack messages
-        if latest_info is not None and is_writable and _was_reopened(latest_info, saved_last_seq):
-            raise RequestFailed("a client has opened the existing stream again. Stop that client")
+        _require_still_closed(latest_info, open_config, saved_last_seq)
     except (DoctorError, asyncio.CancelledError):
         await reopen(client, name)
         raise
     await client.delete_stream(name, latest_info)
     return info
+
+
+def _require_still_closed(info: StreamInfo | None, open_config: Config, saved_last_seq: int) -> None:
+    """Raise ``RequestFailed`` if a client has opened a stream again while it was being saved.
+
+    A client that declares its stream gives it its subjects back. The copy, which ends at ``saved_last_seq``, could then
+    lack messages. That cannot happen if the stream is gone (``info`` is ``None``), or if it accepts no messages even
+    with ``open_config``, its configuration from before the closing.
+    """
+    is_writable = open_config.get("subjects") and not open_config.get("sealed")
+    if info is not None and is_writable and _was_reopened(info, saved_last_seq):
+        raise RequestFailed("a client has opened the existing stream again. Stop that client")
 
 
 async def _close_to_clients(
@@ -137,12 +146,7 @@ async def save_replaced(
         # a gap describes keys that the copy lacks
         if copy.gap:
             raise RequestFailed(f"cannot save the existing stream: {copy.gap}")
-        copy = replace(copy, config=reopened(copy.config))
-        # backup.json has the closed configuration too
-        if copy.meta is not None:
-            head = json.loads((folder / copy.meta.path).read_bytes())
-            content = json.dumps({**head, "config": copy.config}, indent=2).encode()
-            copy = replace(copy, meta=write_file(folder, copy.meta.path, content))
+        copy = _with_open_config(copy, folder)
 
         account_names = {account.id: account.name for account in template.accounts}
         manifest = replace(
@@ -162,6 +166,19 @@ async def save_replaced(
     except OSError as error:
         raise RequestFailed(f"cannot save the existing stream to {folder}: {reason_of(error)}") from None
     return copy
+
+
+def _with_open_config(copy: SavedStream, folder: Path) -> SavedStream:
+    """Give the copy of a closed stream the configuration from before the closing, and return its manifest entry.
+
+    The copy's file backup.json (``meta``) in ``folder`` contains the configuration too, so that file is rewritten.
+    """
+    copy = replace(copy, config=reopened(copy.config))
+    if copy.meta is None:
+        return copy
+    head = json.loads((folder / copy.meta.path).read_bytes())
+    content = json.dumps({**head, "config": copy.config}, indent=2).encode()
+    return replace(copy, meta=write_file(folder, copy.meta.path, content))
 
 
 def _require_space(folder: Path, size: int) -> None:

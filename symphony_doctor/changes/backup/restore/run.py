@@ -40,7 +40,7 @@ from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import shell_line
 from symphony_doctor.model.words import plural
 from symphony_doctor.output.reports.stream_progress import StreamWorkProgress
-from symphony_doctor.safety.ledger import DifferenceKind, LedgerRecord, settings_changed
+from symphony_doctor.safety.ledger import DifferenceKind, LedgerDifference, LedgerRecord, settings_changed
 from symphony_doctor.safety.room import Room
 from symphony_doctor.sources.backups import Backup
 
@@ -194,18 +194,28 @@ class RestoreExecution(Struct, dict=True):
                     return client
 
                 await self._clean_up_interrupted_run(client, steps)
-                # a wave has the streams whose origins are all in earlier waves
-                for wave in in_waves(to_restore, lambda key: self.plan.index.origins(to_restore[key].saved)):
-                    for batch in _in_batches(to_restore[key] for key in wave):
-                        await self._restore_or_roll_back(get_client, batch)
+                for batch in self._batches_after_origins(to_restore):
+                    await self._restore_or_roll_back(get_client, batch)
         except FAILURES as error:
-            failed_names = [self.plan.label(key) for key in to_restore if key not in self.result.restored]
-            if not failed_names:
-                # no stream is left to report the error for, so report it for the account
-                failed_names = [self.plan.names[account]]
-            for name in failed_names:
-                earlier_reason = self.result.failed.get(name)
-                self._fail(name, earlier_reason or error)
+            self._fail_unrestored(account, to_restore, error)
+
+    def _batches_after_origins(self, steps: dict[Key, StreamDecision]) -> Iterator[Sequence[StreamDecision]]:
+        """Yield the steps in batches, so that each stream comes in a later batch than the streams that it copies."""
+        # a wave has the streams whose origins are all in earlier waves
+        for wave in in_waves(steps, lambda key: self.plan.index.origins(steps[key].saved)):
+            yield from _in_batches(steps[key] for key in wave)
+
+    def _fail_unrestored(self, account: str, keys: Iterable[Key], error: Exception) -> None:
+        """Note an error that has ended the restore of an account, for each of its streams that is not restored.
+
+        A stream that has failed before keeps its first reason. If all are restored, the error is noted for the account.
+        """
+        failed_names = [self.plan.label(key) for key in keys if key not in self.result.restored]
+        if not failed_names:
+            failed_names = [self.plan.names[account]]
+        for name in failed_names:
+            earlier_reason = self.result.failed.get(name)
+            self._fail(name, earlier_reason or error)
 
     async def _clean_up_interrupted_run(self, client: JetStreamClient, steps: Sequence[StreamDecision]) -> None:
         """Delete leftover trial streams, and reopen the closed streams that this run does not replace.
@@ -233,16 +243,22 @@ class RestoreExecution(Struct, dict=True):
             batch_error = error
         for step in steps:
             key = step.saved.key
-            label = self.plan.label(key)
-            has_failed = label in self.result.failed or batch_error is not None
-            if key in self.result.restored or not has_failed:
-                continue
-            outcome = await self._try_roll_back(get_client, key)
-            reason = self.result.failed.get(label) or str(batch_error)
-            self._fail(label, ". ".join(sentence for sentence in (reason, outcome) if sentence))
+            has_failed = self.plan.label(key) in self.result.failed or batch_error is not None
+            if has_failed and key not in self.result.restored:
+                await self._roll_back_and_report(get_client, key, batch_error)
         # the run cannot continue without its journal, but the rollbacks had to come first
         if isinstance(batch_error, JournalError):
             raise batch_error
+
+    async def _roll_back_and_report(self, get_client: GetClient, key: Key, batch_error: BaseException | None) -> None:
+        """Roll back a stream whose restore has failed. Note in the result why it failed, and how the rollback ended.
+
+        The reason is the stream's own failure if it has one, or else the error that has ended its whole batch.
+        """
+        label = self.plan.label(key)
+        outcome = await self._try_roll_back(get_client, key)
+        reason = self.result.failed.get(label) or str(batch_error)
+        self._fail(label, ". ".join(sentence for sentence in (reason, outcome) if sentence))
 
     async def _try_roll_back(self, get_client: GetClient, key: Key) -> str:
         """Roll back a stream, and return the outcome for the operator; after a failure, how to load the saved copy."""
@@ -285,19 +301,29 @@ class RestoreExecution(Struct, dict=True):
         """
         _, name = key
         copy = self._replaced_streams.rollback_copy(key, self.backup)
-        # true once this run has begun the upload, so that any former stream of this name is deleted
-        has_freed_name = key in self._cleared
-        if not has_freed_name:
-            if copy is None:
-                return None
-            # the stream was saved, but may still exist, and only be closed to clients
-            info = await client.find_stream(name)
-            still_exists = info and not restoring(info.config)
-            if still_exists:
-                await reopen(client, name)
-                return None
-            return copy
+        # an upload begins only after any former stream of this name is deleted
+        has_begun_upload = key in self._cleared
+        if has_begun_upload:
+            return await self._prepare_rollback_of_upload(client, name, copy)
+        if copy is None:
+            return None
+        # the former stream was saved, but may still exist, and only be closed to clients
+        info = await client.find_stream(name)
+        still_exists = info and not restoring(info.config)
+        if still_exists:
+            await reopen(client, name)
+            return None
+        return copy
 
+    @staticmethod
+    async def _prepare_rollback_of_upload(
+        client: JetStreamClient, name: str, copy: RollbackCopy | None
+    ) -> RollbackCopy | None:
+        """Clean up after the failed upload of a stream. Return ``copy`` if it must be loaded, or else ``None``.
+
+        ``copy`` is the saved stream that was deleted to make way for the upload, or ``None`` if there was no such
+        stream.
+        """
         if copy is not None and copy.stream.messages:
             # the loading of the copy removes the remains of the failed upload
             return copy
@@ -365,11 +391,15 @@ class RestoreExecution(Struct, dict=True):
             if not loaded_streams:
                 continue
             verified = await self._verify_replicas(ledger, account, loaded_streams)
-            entries = [self._completion_entry(loaded) for loaded in verified]
-            self.recorder.journal.append(*entries)
-            await asyncio.gather(*(self._finish(client, loaded) for loaded in verified))
+            await self._record_and_finish(client, verified)
             for loaded in verified:
                 del pending[loaded.saved.name]
+
+    async def _record_and_finish(self, client: JetStreamClient, verified: Sequence[LoadedStream]) -> None:
+        """Record in the journal that the verified streams are complete, and only then open them to clients."""
+        entries = [self._completion_entry(loaded) for loaded in verified]
+        self.recorder.journal.append(*entries)
+        await asyncio.gather(*(self._finish(client, loaded) for loaded in verified))
 
     async def _verify_replicas(
         self, ledger: Ledger, account: str, streams: Sequence[LoadedStream]
@@ -378,19 +408,20 @@ class RestoreExecution(Struct, dict=True):
         expected = LedgerRecord(account, tuple(loaded.expected for loaded in streams))
         differing_names = set()
         for difference in await ledger.compare(expected, {}):
-            if difference.kind is DifferenceKind.CONFIGURATION and not difference.consumer:
-                # A client that declares its stream may have changed the configuration meanwhile. That is harmless,
-                # because ``_open`` applies the saved configuration afterwards.
+            if _is_harmless_before_opening(difference):
                 continue
             differing_names.add(difference.stream)
             if difference.stream:
                 self._fail(self.plan.label((account, difference.stream)), difference.text)
             elif difference.kind is DifferenceKind.FULL:
                 # this difference says that the account has reached a limit, which fails no stream
-                note = f"Account {self.plan.names[account]}: {difference.text}."
-                if note not in self.result.notes:
-                    self.result.notes.append(note)
+                self._note_once(f"Account {self.plan.names[account]}: {difference.text}.")
         return [loaded for loaded in streams if loaded.saved.name not in differing_names]
+
+    def _note_once(self, note: str) -> None:
+        """Add a note to the result, unless the result has it already."""
+        if note not in self.result.notes:
+            self.result.notes.append(note)
 
     async def _claim_names(self, client: JetStreamClient, account: str, names: Collection[str]) -> set[str]:
         """Return those stream ``names`` that are in use in an account. For each other, record that its upload begins.
@@ -536,11 +567,25 @@ async def _load_with_any_replicas(loader: Loader, step: StreamDecision, clear_na
             if first_refusal is None:
                 first_refusal = error
             continue
-        if first_refusal is None:
-            return loaded
-        reason = f"the servers refused {step.replicas}: {first_refusal.reason}"
-        note = f"it has {plural(replicas, 'replica')}, because {reason}"
-        return replace(loaded, notes=(*loaded.notes, note))
+        return _with_replica_note(loaded, step.replicas, replicas, first_refusal)
+
+
+def _is_harmless_before_opening(difference: LedgerDifference) -> bool:
+    """Tell whether a loaded stream differs from its backup only in the configuration of the stream itself.
+
+    A client that declares its stream may have changed that configuration since the upload. This does no harm, because
+    the saved configuration is applied again when the stream is opened to clients.
+    """
+    return difference.kind is DifferenceKind.CONFIGURATION and not difference.consumer
+
+
+def _with_replica_note(loaded: LoadedStream, planned: int, actual: int, refusal: RequestFailed | None) -> LoadedStream:
+    """Add a note to a loaded stream on why it has fewer replicas than ``planned``; none without a ``refusal``."""
+    if refusal is None:
+        return loaded
+    reason = f"the servers refused {planned}: {refusal.reason}"
+    note = f"it has {plural(actual, 'replica')}, because {reason}"
+    return replace(loaded, notes=(*loaded.notes, note))
 
 
 def upload_size(saved: SavedStream) -> int:

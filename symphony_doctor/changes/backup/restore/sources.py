@@ -91,12 +91,19 @@ async def positions(client: JetStreamClient, info: StreamInfo) -> tuple[int, ...
         can_ask_origin = not sequence and not state.get("external")
         if can_ask_origin and _is_idle(state) and not may_lag(info, index):
             with suppress(RequestFailed):
-                origin = await client.stream(state["name"], 0)
-                # a message that is newer than this stream's last one may not be copied yet
-                has_newer_message = (origin.state.last_ts or "") > (info.state.last_ts or "")
-                sequence = 0 if has_newer_message else origin.state.last_seq
+                sequence = await _position_from_origin(client, info, state["name"])
         sequences.append(sequence)
     return tuple(sequences)
+
+
+async def _position_from_origin(client: JetStreamClient, info: StreamInfo, origin_name: str) -> int:
+    """Return the last sequence of an origin that the stream ``info`` seems to have copied completely.
+
+    Return 0 if the origin has a newer message than that stream, because this message may not be copied yet.
+    """
+    origin = await client.stream(origin_name, 0)
+    has_newer_message = (origin.state.last_ts or "") > (info.state.last_ts or "")
+    return 0 if has_newer_message else origin.state.last_seq
 
 
 async def last_copied(client: JetStreamClient, stream: str, sources: Sequence[Config]) -> list[LastCopied]:
@@ -114,18 +121,31 @@ async def last_copied(client: JetStreamClient, stream: str, sources: Sequence[Co
     batch_size = 4
     while next_seq >= first_seq and any(source_id not in last_by_source for source_id in source_ids):
         sequences = range(next_seq, max(first_seq - 1, next_seq - batch_size), -1)
-        for message in await for_each(partial(client.message, stream), sequences):
-            header = _SOURCE_HEADER.search(message.hdrs) if message else None
-            if header is None:
-                # the message is deleted, or was not copied from a source
-                continue
-            origin, origin_seq, filters, destinations, creation_time = header.groups()
-            source_id = tuple(part.decode("utf-8", "replace") for part in (origin, filters, destinations))
+        for source_id, copied in await _read_source_headers(client, stream, sequences):
             # the first message that is seen from a source is its last one
-            last_by_source.setdefault(source_id, LastCopied(int(origin_seq), bool(creation_time)))
+            last_by_source.setdefault(source_id, copied)
         next_seq -= batch_size
         batch_size = min(_MAX_BATCH_MESSAGES, 2 * batch_size)
     return [last_by_source.get(source_id, LastCopied(0, has_creation_time=False)) for source_id in source_ids]
+
+
+async def _read_source_headers(
+    client: JetStreamClient, stream: str, sequences: range
+) -> list[tuple[tuple[str, ...], LastCopied]]:
+    """Read some messages of a stream. Return the source of each, with the message's sequence in the origin.
+
+    A source is identified by its origin, its filters and its destinations. Messages that are deleted, or that were not
+    copied from a source, are omitted.
+    """
+    copied_messages = []
+    for message in await for_each(partial(client.message, stream), sequences):
+        header = _SOURCE_HEADER.search(message.hdrs) if message else None
+        if header is None:
+            continue
+        origin, origin_seq, filters, destinations, creation_time = header.groups()
+        source_id = tuple(part.decode("utf-8", "replace") for part in (origin, filters, destinations))
+        copied_messages.append((source_id, LastCopied(int(origin_seq), bool(creation_time))))
+    return copied_messages
 
 
 def with_equivalent_filters(source: Config, start_time: str) -> Config:
@@ -183,18 +203,29 @@ async def remove_starts(
     """Wait until the sources of a stream have reached their temporary start sequences, and then remove those.
 
     ``starts`` has the sequences by the index of a source, and ``config`` is the stream's configuration without them.
-    The wait also ends at a timeout, or if the remaining sources have nothing to copy twice in a row. Return the
-    configuration that was set.
+    Return the configuration that was set.
 
-    NATS 2.15 (``is_new_server``) knows a source's position only once a message has arrived from it. So there, a
-    source that has not reached its start sequence keeps it. An older server would copy from the start sequence again
-    whenever the stream is empty, so there all start sequences are removed.
+    The wait can end before every source has reached its start sequence. NATS 2.15 (``is_new_server``) knows a source's
+    position only once a message has arrived from it, so there such a source keeps its start sequence. An older server
+    would copy from the start sequence again whenever the stream is empty, so there all start sequences are removed.
+    """
+    unreached = await _wait_for_starts(client, config["name"], starts)
+    if is_new_server:
+        config = with_starts(config, unreached)
+    await client.update_stream(config)
+    return config
+
+
+async def _wait_for_starts(client: JetStreamClient, stream: str, starts: Mapping[int, int]) -> dict[int, int]:
+    """Wait until the sources of a stream have copied up to their start sequences. Return the ``starts`` not reached.
+
+    ``starts`` has the sequences by the index of a source. The wait also ends at a timeout, or if the remaining sources
+    have nothing to copy in two polls in a row.
     """
     unreached = dict(starts)
     was_idle = False
     async for _ in poll(_CONTACT_SECONDS, 2 * _POLL_SECONDS):
-        info = await client.stream(config["name"])
-        states = _source_states(info)
+        states = _source_states(await client.stream(stream))
         unreached = {}
         for index, state in enumerate(states):
             if state.get("seq", 0) < starts.get(index, 0):
@@ -205,10 +236,7 @@ async def remove_starts(
         if is_idle and was_idle:
             break
         was_idle = is_idle
-    if is_new_server:
-        config = with_starts(config, unreached)
-    await client.update_stream(config)
-    return config
+    return unreached
 
 
 async def wait_until_filled(client: JetStreamClient, mirror: str, last_seq: int, min_messages: int = 0) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import posixpath
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from contextlib import suppress
 from typing import Final
 
@@ -221,20 +221,30 @@ def _change_list(text: str, path: str, change: SettingChange, items: tuple[str, 
     ``text`` is the content of the nats.config at ``path``. A replacement puts ``change.value`` in place of
     ``change.old``. If the new value is in the list already, the replacement only removes the old one.
     """
-    keys = tuple(change.key.split("."))
     has_new_value = _has_entry(change.key, items, change.value)
     if change.operation == "add":
         if has_new_value:
             noun = "route" if change.key == ROUTES else "entry"
             raise nats_edit.EditError(f"the {noun} already exists")
-        return nats_edit.add_item(text, path, keys, change.value), (change.value, *items)
+        return nats_edit.add_item(text, path, tuple(change.key.split(".")), change.value), (change.value, *items)
 
     old_entries = _equal_entries(change.key, items, change.old or change.value)
-    if change.operation == "remove" or has_new_value or len(old_entries) != 1:
-        # remove_item raises an error unless exactly one entry matches
-        new_text = nats_edit.remove_item(text, path, keys, lambda entry: entry in old_entries)
-        return new_text, tuple(entry for entry in items if entry not in old_entries)
-    return _replace_entry(text, path, change, items, old_entries[0])
+    is_replacement = change.operation != "remove" and not has_new_value
+    if is_replacement and len(old_entries) == 1:
+        return _replace_entry(text, path, change, items, old_entries[0])
+    # this also reports a replacement whose old entry is missing or ambiguous
+    return _remove_single_entry(text, path, change.key, items, old_entries)
+
+
+def _remove_single_entry(
+    text: str, path: str, key: str, items: tuple[str, ...], matches: Collection[str]
+) -> tuple[str, tuple[str, ...]]:
+    """Remove the entry that is among ``matches`` from the list ``key``. Return the new text and the remaining items.
+
+    ``text`` is the content of the nats.config at ``path``. Raises ``EditError`` unless exactly one entry matches.
+    """
+    new_text = nats_edit.remove_item(text, path, tuple(key.split(".")), lambda entry: entry in matches)
+    return new_text, tuple(entry for entry in items if entry not in matches)
 
 
 def _has_entry(key: str, items: tuple[str, ...], value: str) -> bool:

@@ -42,9 +42,8 @@ def _plan(parameters: Mapping[str, str], cluster: Cluster) -> tuple[ActionStep, 
         if not kind.deletes:
             changes.append("messages beyond the new limit are lost")
 
-    target = f"consumer {consumer} of stream {stream.name}" if consumer else f"stream {stream.name}"
     subjects = tuple(f"$JS.{template.format(stream.name)}" for template in kind.subjects)
-    step = stream_step(request.name, stream, cluster, kind.title.format(target))
+    step = stream_step(request.name, stream, cluster, kind.title.format(_describe_target(stream.name, consumer)))
     step = replace(
         step,
         parameters=(
@@ -59,6 +58,11 @@ def _plan(parameters: Mapping[str, str], cluster: Cluster) -> tuple[ActionStep, 
         confirm=name_to_confirm,
     )
     return (step,)
+
+
+def _describe_target(stream: str, consumer: str) -> str:
+    """Name what a request changes: a consumer of the stream, or the stream itself if ``consumer`` is empty."""
+    return f"consumer {consumer} of stream {stream}" if consumer else f"stream {stream}"
 
 
 def _describe_values(old_values: Mapping[str, object], new_values: Mapping[str, object]) -> list[str]:
