@@ -292,8 +292,8 @@ def _outage_finding(
 ) -> Finding:
     """Return the finding for nodes that are down, with what their logs show and the streams that wait for them.
 
-    The remedies replace lost machines and start the nodes. If a quorum is left and streams wait for nodes that may
-    never return, one more remedy gives these nodes up.
+    Single streams are named only while the cluster has a quorum. If the nodes only seem to be down because their host
+    names do not resolve, the finding gets another title and other remedies.
 
     ``detail`` is the first sentence of the finding's detail. ``last_resorts`` are listed after the start of the nodes.
     """
@@ -302,29 +302,21 @@ def _outage_finding(
     unavailable = Prediction(cluster).unavailable_without(down) if has_quorum else ()
     fatal_lines = _fatal_lines(cluster, down)
     sentences = [detail]
+    claims: tuple[Claim, ...] = ()
     if unavailable:
+        stream_names = tuple((key.account, key.name) for key in unavailable)
+        claims = (Claim(ClaimKind.WRITE_FAILS, streams=stream_names),)
         streams = _name_streams(cluster, unavailable)
         sentences.append(f"Unavailable until {listing(down)} {verb(len(down), 'is', 'are')} up: {streams}.")
     sentences += _describe_logs(cluster, down, fatal_lines)
 
-    # `join --replace` for the machines that are lost; empty if there are none
-    replacements = replace_machines(cluster)
-    remedies = (*replacements, *bring_up(cluster, down), *last_resorts)
-    if has_quorum and remedies and _blocks_streams(cluster, down, unavailable):
-        giving_up = give_up_nodes(cluster, down)
-        # if a replacement is offered, giving up is a second option only where `remove-node` can do it. Otherwise the
-        # finding states what the replacement loses
-        if replacements and not _uses_remove_node(giving_up):
-            sentences.append(f"A replacement {removal_loss(cluster, down)}.")
-        else:
-            remedies += (giving_up,)
+    remedies, warnings = _outage_remedies(cluster, down, unavailable, last_resorts, has_quorum=has_quorum)
+    sentences += warnings
     # the nodes may be up, and only their host names fail. No remedy may then treat them as lost
     if resolve_names := _remedy_for_unresolved_names(cluster, down):
         title = f"Quorum is lost: the host names of {listing(down)} do not resolve"
         remedies = (resolve_names, *bring_up(cluster, down))
 
-    # the finding claims that writes to these streams fail
-    streams_without_writes = tuple((key.account, key.name) for key in unavailable)
     finding = node_finding(
         title=title,
         detail=" ".join(sentences),
@@ -332,10 +324,36 @@ def _outage_finding(
         nodes=down,
         evidence=_outage_evidence(running, fatal_lines),
         remedies=remedies,
-        claims=(Claim(ClaimKind.WRITE_FAILS, streams=streams_without_writes),) if unavailable else (),
+        claims=claims,
     )
     # the nodes can be down for different reasons, so other findings explain this one only if they cover all the nodes
     return replace(finding, needs_cause_on_each_node=len(finding.nodes) > 1)
+
+
+def _outage_remedies(
+    cluster: Cluster,
+    down: tuple[str, ...],
+    unavailable: tuple[StreamKey, ...],
+    last_resorts: tuple[Remedy, ...],
+    *,
+    has_quorum: bool,
+) -> tuple[tuple[Remedy, ...], list[str]]:
+    """Return the remedies for nodes that are down, and any warnings about them for the finding's detail.
+
+    The remedies replace lost machines, start the nodes, and then list the ``last_resorts``. If a quorum is left and
+    the ``unavailable`` streams wait for nodes that may never return, one more remedy gives these nodes up.
+    """
+    replacements = replace_machines(cluster)
+    remedies = (*replacements, *bring_up(cluster, down), *last_resorts)
+    may_give_up = has_quorum and remedies and _blocks_streams(cluster, down, unavailable)
+    if not may_give_up:
+        return remedies, []
+    giving_up = give_up_nodes(cluster, down)
+    # Beside a replacement, giving up is offered only if `remove-node` can do it. Otherwise the replacement is the way
+    # out, so the operator must learn what it loses.
+    if replacements and not _uses_remove_node(giving_up):
+        return remedies, [f"A replacement {removal_loss(cluster, down)}."]
+    return (*remedies, giving_up), []
 
 
 def _uses_remove_node(remedy: Remedy) -> bool:

@@ -73,21 +73,19 @@ class ReplicaSync:
         states = self._samples.by_server(stream.account, stream.name)
         earlier = self._samples.earlier
         states_before = earlier.by_server(stream.account, stream.name) if earlier is not None else None
-        # a server that has just started calls itself the leader, so prefer a leader that lists followers
+        # a server that has just started calls itself the leader, so a leader that lists followers is preferred
         leader_state = _leader_state_with_followers(state, states)
         followers = {peer.name: peer for peer in leader_state.replicas}
         members = frozenset((leader_state.leader, *followers))
         member_states = {server: reported for server, reported in states.items() if server in members}
 
         missing_counts = self._missing_messages(stream, members, member_states, stopping)
-        following = {name for name, peer in followers.items() if _follows(peer, member_states.get(name), states_before)}
-        following.add(leader_state.leader)
+        following = {leader_state.leader} | _following_replicas(followers, member_states, states_before)
         # with one sample, a follower that lacks messages may only have been read a moment earlier
         doubtful = following & missing_counts.keys() if states_before is None else set()
-        # a leader that has just started lists no followers, but the stream still needs a quorum of its replicas
-        stops_lone_leader = not followers and not members.isdisjoint(stopping)
+
         return ReplicaGroup(
-            size=stream.config.num_replicas if stops_lone_leader else len(members),
+            size=_group_size(stream, leader_state, stopping),
             members=members,
             in_sync=frozenset(following - missing_counts.keys()),
             doubtful=frozenset(doubtful),
@@ -159,6 +157,22 @@ def _leader_state_with_followers(leader_state: StreamState, states: _States) -> 
     return leader_state
 
 
+def _group_size(stream: Stream, leader_state: StreamState, stopping: Collection[str]) -> int:
+    """Return the number of replicas of which a stream needs a majority: its leader and the followers that it lists.
+
+    A leader that has just started lists no followers, although the stream still needs a quorum of its replicas. If
+    such a leader is among the ``stopping`` servers, the configured number of replicas counts.
+    """
+    if not leader_state.replicas and leader_state.leader in stopping:
+        return stream.config.num_replicas
+    return len({leader_state.leader, *(peer.name for peer in leader_state.replicas)})
+
+
+def _following_replicas(followers: Mapping[str, Replica], states: _States, states_before: _States | None) -> set[str]:
+    """Return the names of those ``followers`` of a leader that are online, and are current or make progress."""
+    return {name for name, peer in followers.items() if _follows(peer, states.get(name), states_before)}
+
+
 def _follows(peer: Replica, state: StreamState | None, states_before: _States | None) -> bool:
     """Tell whether a replica follows its leader. ``peer`` is the leader's report, and ``state`` that of its own server.
 
@@ -193,20 +207,29 @@ def _messages_only_on_stopping(
 ) -> dict[str, int]:
     """Return by server how many messages each remaining replica lacks, if all lack some that a stopping replica has.
 
+    Example: node1 stops and has 100 messages, while node2 has 90 and node3 has 95. They then lack 10 and 5.
+
     Return nothing if any remaining replica has these messages, or if acknowledgements can have removed them.
     """
-    counts = {server: replica.messages or 0 for server, replica in replicas.items()}
-    stopping_servers = [server for server in replicas if server in stopping]
-    if not stopping_servers or comparison.removals.acks_remove_messages:
+    stopping_replicas = [replica for server, replica in replicas.items() if server in stopping]
+    if not stopping_replicas or comparison.removals.acks_remove_messages:
         return {}
-    fullest = max(stopping_servers, key=counts.__getitem__)
+    fullest = max(stopping_replicas, key=_message_count)
     risky_relations = _relations_that_risk_loss(comparison, replicas.values())
-    missing_counts = {server: counts[fullest] - count for server, count in counts.items() if server not in stopping}
-    for server, missing in missing_counts.items():
-        lacks_messages = missing > 0 and comparison.relation(replicas[server], replicas[fullest]) in risky_relations
+    missing_counts = {}
+    for server, replica in replicas.items():
+        if server in stopping:
+            continue
+        missing = _message_count(fullest) - _message_count(replica)
+        lacks_messages = missing > 0 and comparison.relation(replica, fullest) in risky_relations
         if not lacks_messages:
             return {}  # this remaining replica has the messages, so the stop loses none
+        missing_counts[server] = missing
     return missing_counts
+
+
+def _message_count(replica: ReplicaNumbers) -> int:
+    return replica.messages or 0
 
 
 def _relations_that_risk_loss(

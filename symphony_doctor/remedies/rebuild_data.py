@@ -90,19 +90,26 @@ def _user(node: Node) -> int | None:
 def _needs_start_for_owner_change(node: Node) -> bool:
     """Tell whether a server may have given up on data that another user owns, and so uses it only after a new start.
 
-    That is ruled out only if the server runs and is healthy, the owner has changed after its start, and its log was
-    read and has no permission error of the store.
+    That is ruled out only if the server runs and is healthy, the data got its wrong owner after the server's start,
+    and the server's log shows no permission error of the store.
     """
     is_unhealthy = isinstance(node.health, Seen) and not node.health.value.ok
     if not node.is_up or is_unhealthy:
         return True
+    return _may_have_been_denied_at_start(node) or _may_have_logged_permission_error(node)
+
+
+def _may_have_been_denied_at_start(node: Node) -> bool:
+    """Tell whether some data may have had its wrong owner when the server started. An unknown time counts as yes."""
     started_at = node.instance.get().started_at
     if started_at is None:
         return True
     latest_start = started_at + _START_TOLERANCE_SECONDS
-    was_denied_at_start = any((data.changed_at or 0.0) < latest_start for data in denied_data(node))
-    if was_denied_at_start:
-        return True
+    return any((data.changed_at or 0.0) < latest_start for data in denied_data(node))
+
+
+def _may_have_logged_permission_error(node: Node) -> bool:
+    """Tell whether a server's log has a permission error of the store. A log that was not read counts as yes."""
     logs = items_of(node.log)
     if not logs:
         return True

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import posixpath
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from datetime import UTC, datetime
 from functools import cache
 from typing import Final, assert_never
@@ -13,7 +13,15 @@ from msgspec.structs import replace
 
 from symphony_doctor.model.access import REPAIR_FILE
 from symphony_doctor.model.cluster import Cluster, Node
-from symphony_doctor.model.command import EDITOR, Command, Operation, for_login_shell, path_argument, shell_line
+from symphony_doctor.model.command import (
+    EDITOR,
+    Command,
+    Operation,
+    SettingChange,
+    for_login_shell,
+    path_argument,
+    shell_line,
+)
 from symphony_doctor.model.container_files import describe_keys, origin_of
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.finding import Finding, Remedy
@@ -53,7 +61,7 @@ from symphony_doctor.model.units import outside_process
 from symphony_doctor.remedies import file_commands, links_and_mounts
 from symphony_doctor.remedies.containers import Containers, pod_of
 from symphony_doctor.remedies.edits import with_line_and_value
-from symphony_doctor.remedies.file_commands import CopyCommands, FileCommand, script_command
+from symphony_doctor.remedies.file_commands import Call, CopyCommands, FileCommand, script_command
 from symphony_doctor.remedies.managers import ManagerKind, ServiceManager, manager_of
 from symphony_doctor.remedies.pod_programs import (
     change_owner_as_root,
@@ -168,16 +176,8 @@ class RemedyRenderer:
         if node.host_directory is None:
             return path
 
-        # the plain name of a configuration file means the file that was read, which can be in another directory
-        for file, evidence in zip(CONFIGURATION, (node.symphony_config, node.nats_config), strict=True):
-            if path == file and isinstance(evidence, Seen) and evidence.where.endswith(f"/{file}"):
-                path = evidence.where
-        # paths in evidence already include the node's directory; those from checks are relative to it
-        first_of_path, _, _ = path.partition("/")
-        first_of_directory, _, _ = node.host_directory.partition("/")
-        includes_directory = first_of_path == first_of_directory
-        base = "" if includes_directory else node.host_directory
-        return posixpath.normpath(posixpath.join(working_directory, base, path))
+        path_on_host = _below_directory(node.host_directory, _resolve_configuration_name(node, path))
+        return posixpath.normpath(posixpath.join(working_directory, path_on_host))
 
 
 class _CommandBuilder:
@@ -204,14 +204,8 @@ class _CommandBuilder:
         """
         rendered: list[Command] = []
         for step in self._renderer.scalings.resolved(_without_refused_steps(steps)):
-            self._is_relative = False
-            # building a command sets ``_is_relative`` if it has a path in an unknown node directory. That flag is among
-            # the details of all commands of the step, so they are all built first
-            bare_commands = list(self._commands(step))
-            commands = [self._with_step_details(command, step) for command in bare_commands]
-
-            asks_to_join = step.is_joined and rendered and len(commands) == 1
-            if asks_to_join and not rendered[-1].then and not commands[0].withheld:
+            commands = self._commands_with_details(step)
+            if step.is_joined and _can_append_to_last_line(commands, rendered):
                 # the command goes on the line of the previous one, and runs only if that succeeds
                 rendered[-1] = replace(rendered[-1], then=commands[0].arguments)
                 continue
@@ -221,6 +215,16 @@ class _CommandBuilder:
             if not is_repeated_substitute:
                 rendered += commands
         return (*rendered, *self._containers.finish())
+
+    def _commands_with_details(self, step: AnyStep) -> list[Command]:
+        """Return the commands of one step, each with the step's details, such as its node and its heading.
+
+        One detail is ``_is_relative``, which any command sets if it has a path in an unknown node directory. It applies
+        to all commands of the step, so they are all built before the first gets its details.
+        """
+        self._is_relative = False
+        bare_commands = list(self._commands(step))
+        return [self._with_step_details(command, step) for command in bare_commands]
 
     def _with_step_details(self, command: Command, step: AnyStep) -> Command:
         """Return a command with the facts of its step: the node, the heading, and the effect on data.
@@ -406,17 +410,22 @@ class _CommandBuilder:
         yield from self._containers.before_change(step.node, paths_on_source_host)
         # the first commands copy to the temporary path ``copy.partial``, and the others move that copy into place
         for call in (*copy.stage, *copy.place):
-            if is_by_ssh:
-                on_target = ("ssh", step.to, "sudo", *for_login_shell(call.command.printed))
-            else:
-                on_target = self._as_root(step.to, call.command.printed, has_input=call.feed is not None)
-            # a feed runs on the source, and its output is piped to the command on the target. The pipe needs
-            # pipefail, unless that command fails by itself on incomplete input
-            if call.feed is not None:
-                on_source = self._as_root(step.node, call.feed.printed)
-                yield Command(on_source, pipe=on_target, checks_pipe=not call.notices_short_input)
-            else:
-                yield Command(on_target)
+            yield self._command_of_copy(step, call, is_by_ssh=is_by_ssh)
+
+    def _command_of_copy(self, step: CopyFiles, call: Call, *, is_by_ssh: bool) -> Command:
+        """Return one ``call`` of a copy as a command that is typed on the source's host and acts on the target as root.
+
+        If the call has a ``feed``, that program runs on the source, and its output is piped to the target. The pipe
+        needs pipefail, unless the command on the target fails by itself when its input is incomplete.
+        """
+        if is_by_ssh:
+            on_target = ("ssh", step.to, "sudo", *for_login_shell(call.command.printed))
+        else:
+            on_target = self._as_root(step.to, call.command.printed, has_input=call.feed is not None)
+        if call.feed is None:
+            return Command(on_target)
+        on_source = self._as_root(step.node, call.feed.printed)
+        return Command(on_source, pipe=on_target, checks_pipe=not call.notices_short_input)
 
     def _plan_copy(self, step: CopyFiles, path: str, target: str, *, is_local: bool) -> CopyCommands:
         """Return the file commands that copy ``path`` to ``target``, and that keep a backup of what they replace.
@@ -524,9 +533,7 @@ class _CommandBuilder:
         """
         files = [self._renderer.path(step.node, file) for file in step.files]
         node = self._renderer.cluster.node(step.node or "")
-        change = step.change
-        if node is not None and change is not None and change.key:
-            change = with_line_and_value(change, node, self._renderer.cluster)
+        change = self._with_present_setting(step.change, node)
         yield from self._containers.open_volumes(step.node, files)
 
         # an origin is the key of a ConfigMap or a Secret from which a pod gets the file
@@ -540,6 +547,12 @@ class _CommandBuilder:
             yield Command((EDITOR, describe_keys(filter(None, origins))), change=change, is_here=True)
         yield from self._containers.editors(step.node, files, change)
 
+    def _with_present_setting(self, change: SettingChange | None, node: Node | None) -> SettingChange | None:
+        """Return the change of one setting with its line and present value on ``node``; any other change as it is."""
+        if node is None or change is None or not change.key:
+            return change
+        return with_line_and_value(change, node, self._renderer.cluster)
+
     def _run(self, step: Run) -> Iterator[Command]:
         """Yield the command that runs a step's program on its node, after any that make the node's files reachable.
 
@@ -550,18 +563,14 @@ class _CommandBuilder:
         if substitute := self._substitute_for_pod(step.node, arguments):
             yield substitute
             return
-        paths = []
-        for text, argument in zip(arguments, step.arguments, strict=True):
-            if isinstance(argument, NodePath | BackupLocation):
-                paths.append(text)
+        paths = _node_paths_among(arguments, step.arguments)
         runs_in_container = step.is_inside or paths
         if not step.only_reads:
             yield from self._containers.open_volumes(step.node, paths)
         elif runs_in_container and self._containers.keeps_exiting(step.node):
             return  # `kubectl exec` would fail, and reading a file does not justify a second pod
 
-        needs_root = step.as_root or (bool(paths) and needs_sudo_on_nodes())
-        sudo = ("sudo",) if needs_root else ()
+        sudo = _sudo_prefix(step, paths)
         command = Command((*sudo, *arguments), input=step.input, pipe=step.pipe)
         yield self._inside(step.node, command, arguments) if runs_in_container else command
 
@@ -617,29 +626,42 @@ class _CommandBuilder:
         if step.name == "--":
             yield Command(("nats", *step.words, "--"), withheld="the nats command line does not accept this name")
             return
-        access = self._renderer.access
-        node = step.node
-        if access.is_firewalled:
-            # this machine reaches the ports only through SSH, so the command must run on a node
-            access = access.on_node()
-            node = step.node or self._renderer.node_for_nats
+        node, access = self._where_nats_runs(step)
         server, port_forward = self._containers.forward(step.server or access.server)
         yield from port_forward
+        if not server:
+            # without a known server, the command uses the operator's own context
+            yield self._nats_command(step, node, (), needs_credentials=False)
+            return
 
-        account = step.account or self._account
-        login = access.credentials if step.is_system else access.accounts.get(account, ())
-        lacks_system_login = server and step.is_system and not login
-        if lacks_system_login and access.make_credentials:
-            login = ("--creds", REPAIR_FILE)
-            # the credentials are written only once on each node
-            if node not in self._logins:
-                self._logins.add(node)
-                yield Command((*access.make_credentials, "--repair"), node)
+        if step.is_system:
+            yield from self._write_system_credentials(node, access)
+            login = _system_login(access)
+            needs_credentials = False
+        else:
+            login = access.accounts.get(step.account or self._account, ())
+            needs_credentials = access.has_logins and not login
+        connection_options = (*_option("--server", server), *access.tls, *login)
+        yield self._nats_command(step, node, connection_options, needs_credentials=needs_credentials)
 
-        # without a known server, the command uses the operator's own context
-        connection_options = (*_option("--server", server), *access.tls, *login) if server else ()
-        lacks_account_login = bool(server) and access.has_logins and not step.is_system and not login
-        yield self._nats_command(step, node, connection_options, needs_credentials=lacks_account_login)
+    def _where_nats_runs(self, step: Nats) -> tuple[str | None, NatsCliAccess]:
+        """Return the node on which a ``nats`` command runs (``None`` for this machine), and its access from there.
+
+        If this machine reaches the servers' ports only through SSH, the command must run on a node.
+        """
+        access = self._renderer.access
+        if not access.is_firewalled:
+            return step.node, access
+        return step.node or self._renderer.node_for_nats, access.on_node()
+
+    def _write_system_credentials(self, node: str | None, access: NatsCliAccess) -> Iterator[Command]:
+        """Yield the command that writes credentials of the system account, if there are none and the doctor can.
+
+        The file stays, so a remedy has this command only once for each node.
+        """
+        if not access.credentials and access.make_credentials and node not in self._logins:
+            self._logins.add(node)
+            yield Command((*access.make_credentials, "--repair"), node)
 
     def _nats_command(
         self, step: Nats, node: str | None, connection_options: tuple[str, ...], *, needs_credentials: bool
@@ -694,26 +716,84 @@ class _CommandBuilder:
         Most commands repeat the options of the present call. ``fix`` and ``backup`` also get a login to the account
         that they change. ``join`` names its nodes itself, so it gets only the options for sudo, TLS and credentials.
         """
-        access = self._renderer.access
         options = self._renderer.surroundings.options
         # the pair of an option and a credentials file, or empty
-        account_login = access.accounts.get(step.account or self._account, ())
+        account_login = self._renderer.access.accounts.get(step.account or self._account, ())
         if step.command == "join":
-            sudo = ("--sudo",) if "--sudo" in options else ()
-            is_replacement = any(argument.startswith("--replace") for argument in step.arguments)
-            # the account of such a step is the system account of another identity
-            joins_other_identity = step.account is not None and not is_replacement
-            credentials = account_login if joins_other_identity else access.credentials
-            options = (*sudo, *access.tls, *credentials)
+            options = self._join_options(step, account_login)
         elif step.command == "fix" and account_login:
             options = (*options, "--repair-creds", account_login[1])
         elif step.command == "backup":
-            # Symphony's own account needs no temporary key
-            is_symphony = step.account is not None and step.account == self._renderer.cluster.symphony_account
-            key_permit = () if is_symphony else ("--temporary-keys",)
-            login = ("--repair-creds", account_login[1]) if account_login else key_permit
-            options = (*login, *_without_options(options, _ONLY_DIAGNOSIS))
+            options = (*self._backup_login(step, account_login), *_without_options(options, _ONLY_DIAGNOSIS))
         return Command((_DOCTOR, step.command, *step.arguments, *options), account=step.account)
+
+    def _join_options(self, step: Doctor, account_login: tuple[str, ...]) -> tuple[str, ...]:
+        """Return the options for sudo, TLS and credentials of a ``join`` command.
+
+        A join normally uses the credentials of the present call. But if the step names an account and is not a
+        replacement, that is the system account of another identity, and the join needs its ``account_login``.
+        """
+        access = self._renderer.access
+        sudo = ("--sudo",) if "--sudo" in self._renderer.surroundings.options else ()
+        is_replacement = any(argument.startswith("--replace") for argument in step.arguments)
+        joins_other_identity = step.account is not None and not is_replacement
+        credentials = account_login if joins_other_identity else access.credentials
+        return (*sudo, *access.tls, *credentials)
+
+    def _backup_login(self, step: Doctor, account_login: tuple[str, ...]) -> tuple[str, ...]:
+        """Return the options that let a ``backup`` command into the step's account.
+
+        It uses the credentials file of ``account_login`` if there is one, and otherwise a temporary signing key.
+        Symphony's own account needs no such key.
+        """
+        if account_login:
+            return ("--repair-creds", account_login[1])
+        is_symphony = step.account is not None and step.account == self._renderer.cluster.symphony_account
+        return () if is_symphony else ("--temporary-keys",)
+
+
+def _resolve_configuration_name(node: Node, path: str) -> str:
+    """Return the path from which a configuration file was read, if ``path`` is its plain name, such as nats.config.
+
+    That file can be outside the node's directory. Any other path is returned as it is.
+    """
+    for file, evidence in zip(CONFIGURATION, (node.symphony_config, node.nats_config), strict=True):
+        if path == file and isinstance(evidence, Seen) and evidence.where.endswith(f"/{file}"):
+            path = evidence.where
+    return path
+
+
+def _below_directory(directory: str, path: str) -> str:
+    """Put a node's ``directory`` in front of a ``path``, unless both begin with the same component.
+
+    A path from the evidence already includes the node's directory, whereas a path from a check is relative to it.
+    """
+    first_of_path, _, _ = path.partition("/")
+    first_of_directory, _, _ = directory.partition("/")
+    return path if first_of_path == first_of_directory else posixpath.join(directory, path)
+
+
+def _can_append_to_last_line(commands: Sequence[Command], rendered: Sequence[Command]) -> bool:
+    """Tell whether the ``commands`` of a step can continue the line of the last ``rendered`` command.
+
+    A line has room for two commands. So the step must have just one, which must be printable, and the line must not
+    have a second command yet.
+    """
+    if not rendered or len(commands) != 1:
+        return False
+    return not rendered[-1].then and not commands[0].withheld
+
+
+def _node_paths_among(texts: Sequence[str], arguments: Sequence[Argument]) -> list[str]:
+    """Return those ``texts`` of a program's ``arguments`` that are paths on a node."""
+    pairs = zip(texts, arguments, strict=True)
+    return [text for text, argument in pairs if isinstance(argument, NodePath | BackupLocation)]
+
+
+def _sudo_prefix(step: Run, node_paths: Sequence[str]) -> tuple[str, ...]:
+    """Return ``sudo`` if a step demands root, or if it uses files of a node that need root; otherwise nothing."""
+    needs_root = step.as_root or (bool(node_paths) and needs_sudo_on_nodes())
+    return ("sudo",) if needs_root else ()
 
 
 def _without_options(options: tuple[str, ...], names: frozenset[str]) -> Iterator[str]:
@@ -749,6 +829,13 @@ def _ssh_refusal(host: str, path: str) -> Command | None:
     if not re.fullmatch(_REMOTE_PATH, path) or not path.startswith("/"):
         return Command(("ssh", path), withheld="this path has special characters or is not complete")
     return None
+
+
+def _system_login(access: NatsCliAccess) -> tuple[str, ...]:
+    """Return the options that log ``nats`` in to the system account: with given credentials, or else generated ones."""
+    if not access.credentials and access.make_credentials:
+        return ("--creds", REPAIR_FILE)
+    return access.credentials
 
 
 def _option(name: str, value: str) -> tuple[str, ...]:

@@ -465,12 +465,14 @@ def _missing_profiles(profiles: Profiles | None, cluster: Cluster) -> Iterator[s
     for (server_id, name), profile in sorted(profiles.found.items()):
         if isinstance(profile, Missing):
             yield f"Missing: {name} of {folders.get(server_id, server_id)}: {profile.why}"
-    if not profiles.is_asked:
-        return
-    queried_folders = {folders.get(server_id) for server_id, _ in profiles.found}
-    skipped = [name for name, folder in node_folders(cluster).items() if folder not in queried_folders]
-    if skipped:
+    if profiles.is_asked and (skipped := _nodes_without_profiles(profiles, cluster, folders)):
         yield f"Missing: the profiles of {listing(skipped)}, which only a running server gives to the system account"
+
+
+def _nodes_without_profiles(profiles: Profiles, cluster: Cluster, folders_by_server: Mapping[str, str]) -> list[str]:
+    """Return the nodes whose servers were not asked for any profile. A node's folder in the bundle identifies it."""
+    queried_folders = {folders_by_server.get(server_id) for server_id, _ in profiles.found}
+    return [name for name, folder in node_folders(cluster).items() if folder not in queried_folders]
 
 
 def _folders_by_server(cluster: Cluster) -> dict[str, str]:
@@ -484,8 +486,18 @@ def _folders_by_server(cluster: Cluster) -> dict[str, str]:
 
 def _not_collected(cluster: Cluster, request: Request) -> Iterator[str]:
     """Yield a sentence on each part that was out of reach, and how to include it; none if no node was reached."""
-    if not any(node.is_up or isinstance(node.nats_config, Seen) for node in cluster.nodes):
+    was_any_node_reached = any(node.is_up or isinstance(node.nats_config, Seen) for node in cluster.nodes)
+    if not was_any_node_reached:
         return
+    yield from _missing_files_and_logs(cluster)
+    if _lacks_server_state(cluster):
+        command = credentials_command(cluster, request)
+        advice = f"Run `{shell_line(*command)}` first" if command else "Use --creds FILE"
+        yield f"Missing: the state of the servers, which only the system account sees. {advice}"
+
+
+def _missing_files_and_logs(cluster: Cluster) -> Iterator[str]:
+    """Yield one sentence on the nodes whose directories were not read, and one on each node that has no log."""
     unread = [node.name for node in cluster.nodes if node.directory is None]
     if unread:
         option = node_options("--ssh")
@@ -493,10 +505,6 @@ def _not_collected(cluster: Cluster, request: Request) -> Iterator[str]:
     for node in cluster.nodes:
         if isinstance(node.log, Missing) and node.log.reason is Reason.NO_LOG:
             yield f"Missing: the log of {node.name}: {node.log.why}"
-    if _lacks_server_state(cluster):
-        command = credentials_command(cluster, request)
-        advice = f"Run `{shell_line(*command)}` first" if command else "Use --creds FILE"
-        yield f"Missing: the state of the servers, which only the system account sees. {advice}"
 
 
 def _lacks_server_state(cluster: Cluster) -> bool:

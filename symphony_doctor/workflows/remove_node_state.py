@@ -111,20 +111,30 @@ class RemovalState:
             plan = plan_removal(cluster, self.where, can_log_in, self.addresses)
             if isinstance(plan, Unready):
                 if not unready_reason:
-                    # cut off the sentence that suggests a command
-                    without_command, _, _ = plan.reason.partition(". `")
-                    session.dialogue.notify(f"Waiting up to {SETTLE_SECONDS:g} s: {without_command}")
+                    self._announce_wait(plan)
                 unready_reason = plan.reason
                 continue
             if isinstance(plan, Refusal):
                 raise RepairRefused(plan.reason)
             if not until(plan) and attempt.reserve_retry():
                 continue
-            self.addresses.update(plan.addresses)
-            # no data can be lost if the doctor stopped the node after it saw that the others have all of it
-            self.removal = replace(plan, doubts=()) if self.facts.is_emptied else plan
-            return self.removal
+            return self._keep_plan(plan)
         raise RepairRefused(unready_reason)
+
+    def _announce_wait(self, unready: Unready) -> None:
+        """Print why the doctor waits for the cluster, without the sentence of the reason that suggests a command."""
+        without_command, _, _ = unready.reason.partition(". `")
+        self.session.dialogue.notify(f"Waiting up to {SETTLE_SECONDS:g} s: {without_command}")
+
+    def _keep_plan(self, plan: RemovalPlan) -> RemovalPlan:
+        """Store a plan as ``removal``, remember its addresses, and return the stored plan.
+
+        Its doubts about a loss of data are dropped if the doctor stopped the node itself, after it had seen that the
+        other nodes have all of the node's data.
+        """
+        self.addresses.update(plan.addresses)
+        self.removal = replace(plan, doubts=()) if self.facts.is_emptied else plan
+        return self.removal
 
     async def replan(self, until: Callable[[RemovalPlan], bool] = lambda _: True) -> RemovalPlan:
         """Observe the cluster, and ``plan`` again."""

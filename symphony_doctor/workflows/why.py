@@ -62,10 +62,7 @@ async def find_cause(
     # `_inquire` fills `live`, and the diagnosis fills `log_files`
     live = LiveEvidence(lacking=_reason_for_no_live_evidence(request))
     log_files: dict[Log, LogFiles] = {}
-    complaint = given
-    if user and user.account and not given.account:
-        complaint = replace(given, account=user.account)
-    complaint = complaint.with_names_in(f"{given.error} {given.subject}")
+    complaint = _with_implied_names(given, user)
 
     async with node_hosts(request.directories, request.environment) as hosts:
         if listen:
@@ -83,24 +80,53 @@ async def find_cause(
             diagnosis_request, checks, secrets, problems=problems, stoppable=True, hosts=hosts, confirms=True
         )
         complaint = _with_resolved_names(complaint, user, cluster)
-        # search the logs for an unknown error, and for one whose text always has the same cause (`is_exact`)
-        is_unknown_error = not error.text
-        if complaint.error and (error.is_exact or is_unknown_error):
+        if _should_search_logs(complaint, error):
             live.log_lines = await asyncio.to_thread(
                 search, complaint, cluster, log_files, request.bundles, secrets.redact
             )
         if not request.bundles and not report.is_interrupted:
             live.warnings = await asyncio.to_thread(read_warnings, cluster, log_files, secrets.redact)
 
-    # last, ask the servers for the evidence about this request that the diagnosis does not collect
-    if request.network and not report.is_interrupted:
-        is_interrupted = await _inquire(request, cluster, live, lambda inquiry: inquiry.follow(complaint, user))
-        if is_interrupted:
-            report = replace(report, is_interrupted=True)
-            live = LiveEvidence(lacking=Missing.of(Reason.INTERRUPTED))
     context = RequestContext(complaint, error, cluster, report, live)
+    context = await _with_answers_of_servers(context, request, user)
     masked_complaint = replace(given, error=secrets.redact(given.error))
     return await _result(context, request, masked_complaint, user)
+
+
+async def _with_answers_of_servers(
+    context: RequestContext, request: Request, user: Credentials | None
+) -> RequestContext:
+    """Ask the servers for the evidence about a failed request that a diagnosis does not collect, and add it.
+
+    Nothing is asked without network access, or after an interrupt. If Ctrl-C interrupts the questions, all live
+    evidence is discarded, and the report is marked as interrupted.
+    """
+    if not request.network or context.report.is_interrupted:
+        return context
+    is_interrupted = await _inquire(
+        request, context.cluster, context.live, lambda inquiry: inquiry.follow(context.complaint, user)
+    )
+    if not is_interrupted:
+        return context
+    no_evidence = LiveEvidence(lacking=Missing.of(Reason.INTERRUPTED))
+    return replace(context, report=replace(context.report, is_interrupted=True), live=no_evidence)
+
+
+def _with_implied_names(given: Complaint, user: Credentials | None) -> Complaint:
+    """Complete a complaint with the account of the ``user`` from ``--as``, and the names in its error and subject."""
+    complaint = given
+    if user and user.account and not given.account:
+        complaint = replace(given, account=user.account)
+    return complaint.with_names_in(f"{given.error} {given.subject}")
+
+
+def _should_search_logs(complaint: Complaint, error: KnownError) -> bool:
+    """Tell whether to search the logs for the text of a complaint's error.
+
+    That is done for an error that the doctor does not know, and for one whose text always has the same cause.
+    """
+    is_unknown_error = not error.text
+    return bool(complaint.error) and (error.is_exact or is_unknown_error)
 
 
 def _reason_for_no_live_evidence(request: Request) -> Missing:
@@ -156,7 +182,7 @@ def _with_resolved_names(complaint: Complaint, user: Credentials | None, cluster
     ambiguous, or is not that of the user's account.
     """
     name = complaint.account
-    matching_keys = [account.key for account in cluster.accounts if name and name in {account.name, account.key}]
+    matching_keys = _keys_of_accounts_named(name, cluster)
     if user is not None and user.account:
         user_account = cluster.account(user.account)
         names_other_account = matching_keys and user.account not in matching_keys
@@ -165,10 +191,19 @@ def _with_resolved_names(complaint: Complaint, user: Credentials | None, cluster
                 f"--as: {user.label} is a user of account {user_account.name}, not of {name}. Omit one option"
             )
         return replace(complaint, account=user.account).resolved(cluster)
+    return replace(complaint, account=_only_account_key(name, matching_keys)).resolved(cluster)
+
+
+def _keys_of_accounts_named(name: str, cluster: Cluster) -> list[str]:
+    """Return the public key of each account that has this name or key. Several accounts can share a name."""
+    return [account.key for account in cluster.accounts if name and name in {account.name, account.key}]
+
+
+def _only_account_key(name: str, matching_keys: Sequence[str]) -> str:
+    """Return the one key that matches an account name, or the name if none does. Raises ``UsageError`` for several."""
     if len(matching_keys) > 1:
         raise UsageError(f"--account: several accounts have the name {name}. Use a key: {' '.join(matching_keys[:5])}")
-    account = matching_keys[0] if matching_keys else name
-    return replace(complaint, account=account).resolved(cluster)
+    return matching_keys[0] if matching_keys else name
 
 
 async def _result(context: RequestContext, request: Request, given: Complaint, user: Credentials | None) -> WhyResult:
@@ -177,10 +212,7 @@ async def _result(context: RequestContext, request: Request, given: Complaint, u
     ``given`` is the complaint as it was typed, and ``user`` the login from ``--as``. Offered commands repeat both.
     """
     answer = answer_to(context)
-    # a cause without a code was found by `why` itself, not by a check, and has no ID yet
-    causes = [
-        cause if cause.code else replace(cause, id=f"request-{number}") for number, cause in enumerate(answer.causes, 1)
-    ]
+    causes = _causes_with_ids(answer)
     has_check_found_cause = answer.failed and causes[0].code
     report = _with_separate_restarts(context.report, context.cluster, request)
     if has_check_found_cause:
@@ -191,10 +223,7 @@ async def _result(context: RequestContext, request: Request, given: Complaint, u
     roots, related = _roots_and_related(causes, report)
     roots = _roots_for_display(roots, answer)
     related = [_without_fix(reported) for reported in related]
-    # ``meaning`` is the usual cause of the error. Omit it if a finding states it already, or the evidence contradicts
-    # it
-    is_meaning_shown = any(cause.finding.title == context.error.cause for cause in causes)
-    meaning = "" if is_meaning_shown or answer.contradicts_error else context.error.meaning
+    meaning = _meaning_to_show(context.error, answer)
     return WhyResult(
         complaint=replace(context.complaint, account=context.account_name()),
         answer=answer,
@@ -205,6 +234,19 @@ async def _result(context: RequestContext, request: Request, given: Complaint, u
         old_release=old_patch_release(context.cluster),
         user_file=_sole_credentials_file(context.cluster, request, user),
     )
+
+
+def _causes_with_ids(answer: WhyAnswer) -> list[ReportedFinding]:
+    """Return the causes of an answer, each with an ID. One that `why` found itself has no check code and no ID yet."""
+    return [
+        cause if cause.code else replace(cause, id=f"request-{number}") for number, cause in enumerate(answer.causes, 1)
+    ]
+
+
+def _meaning_to_show(error: KnownError, answer: WhyAnswer) -> str:
+    """Return what an error usually means; empty if a cause states that already, or if the evidence contradicts it."""
+    is_stated_by_cause = any(cause.finding.title == error.cause for cause in answer.causes)
+    return "" if is_stated_by_cause or answer.contradicts_error else error.meaning
 
 
 def _roots_and_related(

@@ -131,11 +131,7 @@ class MessageCatalog:
         if self._objects:
             used_chunk_subjects = self._select_complete_versions(selected)
             self._drop_unused_chunks(selected, used_chunk_subjects)
-        unselected = {subject for subject in listing.counts if subject.encode() not in selected}
-        missing = {subject for subject in unselected if not is_chunk_subject(subject.encode())}
-        if missing:
-            # the listing spells a subject differently if it is not UTF-8
-            missing.difference_update(map(_as_listed, selected))
+        missing = _missing_subjects(listing, selected)
         size = sum(self._sizes[row] for row in chain.from_iterable(selected.values()))
         message_count = sum(map(len, selected.values()))
         return MessageSelection(rows=selected, messages=message_count, size=size, missing=missing)
@@ -213,6 +209,19 @@ class MessageCatalog:
 
 
 _INVALID_BYTES = dict.fromkeys(range(0xDC80, 0xDD00), "\ufffd")
+
+
+def _missing_subjects(listing: SubjectListing, selected: Mapping[bytes, Sequence[int]]) -> set[str]:
+    """Return the subjects of the keys and objects that the live stream lists, but for which no message is ``selected``.
+
+    The subjects of an object's chunks are left out, because the object has a subject of its own.
+    """
+    unselected = {subject for subject in listing.counts if subject.encode() not in selected}
+    missing = {subject for subject in unselected if not is_chunk_subject(subject.encode())}
+    if missing:
+        # the server's listing replaces bytes that are not UTF-8, so such a subject only seems to be missing
+        missing.difference_update(map(_as_listed, selected))
+    return missing
 
 
 def _as_listed(subject: bytes) -> str:

@@ -225,12 +225,21 @@ async def _receive_snapshot(
         if pending_write is not None:
             await pending_write
     hash_and_write(batch)
+    archive_name = _verify_archive(file)
+    return head, archive_name, digest.hexdigest()
+
+
+def _verify_archive(file: BinaryIO) -> str:
+    """Check that a received archive is complete, and return the file name that belongs to its format.
+
+    The first bytes of the archive show the format. Raises ``RequestFailed`` if the archive is not complete.
+    """
     file.seek(0)
     first_bytes = file.read(64)
-    kind = stream_archive.name_of(first_bytes)
-    if flaw := stream_archive.flaw_of(file, kind):
+    archive_name = stream_archive.name_of(first_bytes)
+    if flaw := stream_archive.flaw_of(file, archive_name):
         raise RequestFailed(f"the server's snapshot is not complete: {flaw}", Code.SNAPSHOT_ABORTED)
-    return head, kind, digest.hexdigest()
+    return archive_name
 
 
 async def _start_with_consumers(chunks: AsyncIterator[bytes], stream: LiveStream) -> bytes:

@@ -79,17 +79,28 @@ def _require_not_running(files: Sequence[NodeConfiguration], running: Collection
     """Raise ``UsageError`` if a ``replaced`` server is running, unless it is a new node that was started by hand.
 
     ``files`` are those of the nodes that the user has specified, the primary first. A new node can have taken the name
-    of a lost one, so a running server counts as new if it is among those nodes. That does not hold if there are more
-    nodes to add than replaced servers that are down: the surplus node would take the place of a running server.
+    of a lost one, so a running server of that name is not always the old one.
+    """
+    possible_new_nodes = _possible_new_nodes(files, running, replaced)
+    for name in replaced:
+        if name in running and name not in possible_new_nodes:
+            raise UsageError(f"{name} is up. Stop it first, because --replace is for a node that is down")
+
+
+def _possible_new_nodes(
+    files: Sequence[NodeConfiguration], running: Collection[str], replaced: Sequence[str]
+) -> set[str | None]:
+    """Return the server names that count as new nodes of a replacement even if they are running already.
+
+    These are the names in the ``files`` of the specified nodes, except the first node, which is the primary. But none
+    counts if more nodes wait to be added than ``replaced`` servers are down. The surplus node would then take the place
+    of a server that is running.
     """
     nodes_to_add = [node for node in files if node.server_name not in running]
     down_names = [name for name in replaced if name not in running]
-    specified_names = {node.server_name for node in files[1:]}
-    has_surplus_node = len(nodes_to_add) > len(down_names)
-    for name in replaced:
-        is_new_node_started_by_hand = name in specified_names and not has_surplus_node
-        if name in running and not is_new_node_started_by_hand:
-            raise UsageError(f"{name} is up. Stop it first, because --replace is for a node that is down")
+    if len(nodes_to_add) > len(down_names):
+        return set()
+    return {node.server_name for node in files[1:]}
 
 
 def _require_peers(cluster: Cluster, down_names: Sequence[str], running: Collection[str]) -> None:
@@ -115,8 +126,7 @@ def plan_replacement(
     ``inherits`` means that the cluster has no quorum, so the new nodes get a copy of the primary's store. ``needs_key``
     means that the doctor has no access to the system account, and must add a signing key at the start of a node.
     """
-    member_names = {node.name for node in nodes if node.is_member}
-    lost_servers = [name for name in replaced if name not in member_names]
+    lost_servers = _not_yet_replaced(replaced, nodes)
     # the data that only the lost servers had
     predicted_losses = lost_with(cluster, Operation.REMOVE, lost_servers) if lost_servers else ()
     lost_streams = _certainly_lost_streams(predicted_losses)
@@ -136,6 +146,12 @@ def plan_replacement(
         key_node=key_node(nodes, inherits=inherits).name if needs_key else "",
     )
     return replacement, losses
+
+
+def _not_yet_replaced(replaced: Sequence[str], nodes: Sequence[PlannedNode]) -> list[str]:
+    """Return the ``replaced`` server names, except those that a planned node already has as a member of the cluster."""
+    member_names = {node.name for node in nodes if node.is_member}
+    return [name for name in replaced if name not in member_names]
 
 
 def _certainly_lost_streams(losses: Sequence[OnlyCopy | PossibleLoss]) -> tuple[LostStream, ...]:

@@ -61,16 +61,32 @@ def streams_at_stop(
     changed_paths = {path for path, digest in digests(metafiles).items() if earlier.get(path) != digest}
     reported_by_path = {_directory(stream): stream for stream in reported}
     # a memory stream has no files, unless a file stream has taken its name since the report
-    streams = [stream for path, stream in reported_by_path.items() if not stream.is_file and path not in changed_paths]
+    in_memory = [
+        stream for path, stream in reported_by_path.items() if not stream.is_file and path not in changed_paths
+    ]
+    on_disk = _file_streams_at_stop(reported_by_path, changed_paths, metafiles)
+    return (*in_memory, *on_disk)
+
+
+def _file_streams_at_stop(
+    reported_by_path: Mapping[str, StreamRecord], changed_paths: Collection[str], metafiles: Mapping[str, bytes]
+) -> list[StreamRecord]:
+    """Return the file streams that a stopped server has on its disk, each with its consumers.
+
+    ``metafiles`` has each meta.inf on the disk by its directory. A stream is as the server last reported it, unless
+    its directory is among the ``changed_paths``: its meta.inf then has the newer configuration.
+    """
+    streams = []
     for path, consumer_names in _consumers_by_stream(metafiles).items():
         stream = reported_by_path.get(path)
         if path in changed_paths:
             stream = _stream_from_metafile(path, metafiles[path], stream)
-        # a stream that is on the disk, but neither reported nor changed, was not loaded, because its account is gone
-        if stream is not None and stream.is_file and path in metafiles:
+        if stream is None:
+            continue  # the server did not load this stream, because its account is gone
+        if stream.is_file and path in metafiles:
             consumers = tuple(_consumers_at_stop(stream, consumer_names, changed_paths, metafiles))
             streams.append(replace(stream, consumers=consumers))
-    return tuple(streams)
+    return streams
 
 
 def _stream_from_metafile(directory: str, metafile: bytes, reported: StreamRecord | None) -> StreamRecord:
@@ -108,14 +124,23 @@ def _consumers_at_stop(
         path = f"{_directory(stream)}/obs/{name}"
         consumer = reported.get(name)
         if path in changed_paths:
-            created, config = _decode_metafile(path, metafiles[path])
-            if consumer and consumer.created == created:
-                # it was only updated, so it keeps its position
-                yield ConsumerRecord(name, config, consumer.acknowledged, consumer.delivered, created=created)
-            else:
-                yield ConsumerRecord(name, config, 0, 0, created=created)
+            yield _consumer_from_metafile(name, path, metafiles[path], consumer)
         elif consumer is not None and (name in names_on_disk or consumer.config.get("mem_storage")):
             yield consumer
+
+
+def _consumer_from_metafile(
+    name: str, directory: str, metafile: bytes, reported: ConsumerRecord | None
+) -> ConsumerRecord:
+    """Return a consumer whose meta.inf has changed since the server's last report, with the configuration in that file.
+
+    If the file has the creation time of the ``reported`` consumer, a client has only updated that consumer, so it keeps
+    its position in the stream. Otherwise a client has created it after the report, and its position is recorded as 0.
+    """
+    created, config = _decode_metafile(directory, metafile)
+    if reported and reported.created == created:
+        return ConsumerRecord(name, config, reported.acknowledged, reported.delivered, created=created)
+    return ConsumerRecord(name, config, 0, 0, created=created)
 
 
 def _directory(stream: StreamRecord) -> str:
@@ -143,14 +168,23 @@ def assets_for_first_state(
         if stream.key in carried:
             yield StreamAssets(stream.account, Asset(stream.name, now, placeholder(stream)))
             continue
-        consumer_assets = []
-        for consumer in stream.consumers:
-            is_on_disk = stream.is_file and not consumer.config.get("mem_storage")
-            # the clients of ephemeral consumers in memory create them again
-            if consumer.is_durable or is_on_disk:
-                consumer_assets.append(Asset(consumer.name, consumer.created or now, _stored_config(consumer.config)))
+        consumer_assets = _consumer_assets(stream, now)
         stream_asset = Asset(stream.name, stream.created or now, _stored_config(stream.config))
-        yield StreamAssets(stream.account, stream_asset, tuple(consumer_assets))
+        yield StreamAssets(stream.account, stream_asset, consumer_assets)
+
+
+def _consumer_assets(stream: StreamRecord, now: str) -> tuple[Asset, ...]:
+    """Return the consumers of a stream that a new meta group must assign: those that are durable or stored on disk.
+
+    An ephemeral consumer in memory is left out, because its client creates it again. A consumer without a known
+    creation time gets the time ``now``.
+    """
+    assets = []
+    for consumer in stream.consumers:
+        is_on_disk = stream.is_file and not consumer.config.get("mem_storage")
+        if consumer.is_durable or is_on_disk:
+            assets.append(Asset(consumer.name, consumer.created or now, _stored_config(consumer.config)))
+    return tuple(assets)
 
 
 def _stored_config(config: Mapping[str, Any]) -> dict[str, Any]:

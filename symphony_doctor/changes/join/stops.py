@@ -42,17 +42,37 @@ def servers_losing_quorum(cluster: Cluster, own: NatsConfig, joining: Iterable[N
 
     ``own`` is the configuration of a node in that cluster. The list is empty if the quorum stays, or is lost already.
     """
-    joining_servers = [
-        (config.server_name.value, configured_system_account(config)) for config in joining if config.server_name
-    ]
-    joining_names = {name for name, _ in joining_servers}
-    # a server with the same name but another system account is not in this cluster
-    leaving_names = {name for name, account in joining_servers if account == configured_system_account(own)}
-    servers = [(node, node.server_name.value) for node in cluster.nodes if isinstance(node.server_name, Seen)]
-    staying = [name for node, name in servers if node.is_up and name not in joining_names]
-    leaving = [node.name for node, name in servers if name in leaving_names]
+    joining_configs = list(joining)
+    staying = _staying_servers(cluster, joining_configs)
+    leaving = _leaving_nodes(cluster, own, joining_configs)
     gate = Gate(cluster)
     if not staying or not gate.has_quorum:
         return []
     loses_quorum = any(refusal.ground is RefusalKind.QUORUM for refusal in gate.gate_refusals(leaving))
     return staying if loses_quorum else []
+
+
+def _staying_servers(cluster: Cluster, joining: Iterable[NatsConfig]) -> list[str]:
+    """Return the names of the running servers of ``cluster`` that none of the ``joining`` configurations names."""
+    joining_names = _server_names(joining)
+    running_names = [
+        node.server_name.value for node in cluster.nodes if isinstance(node.server_name, Seen) and node.is_up
+    ]
+    return [name for name in running_names if name not in joining_names]
+
+
+def _leaving_nodes(cluster: Cluster, own: NatsConfig, joining: Iterable[NatsConfig]) -> list[str]:
+    """Return the nodes of ``cluster`` that are among the ``joining`` ones, and thus leave it for another cluster.
+
+    The server name alone does not show that, because two clusters can each have a server called node2. A joining node
+    must also have the system account of ``own``, which is the configuration of a node in ``cluster``.
+    """
+    system_account = configured_system_account(own)
+    names = _server_names(config for config in joining if configured_system_account(config) == system_account)
+    return [
+        node.name for node in cluster.nodes if isinstance(node.server_name, Seen) and node.server_name.value in names
+    ]
+
+
+def _server_names(configs: Iterable[NatsConfig]) -> set[str]:
+    return {config.server_name.value for config in configs if config.server_name}

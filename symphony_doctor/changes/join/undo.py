@@ -176,12 +176,7 @@ async def _move_streams_to_primary(context: JoinContext, system: JetStreamClient
         async def lead_from_primary(stream: StreamRecord) -> None:
             """Ensure that the primary has a replica of a stream, and make it the leader."""
             async with scaling_slots:
-                if primary not in stream.copies:
-                    # with a replica on each node, the primary has one too
-                    await scaling.scale(ledger.account, stream.name, node_count)
-                elif unfinished_scaling := scaling_note_of(stream.config):
-                    # finish an interrupted scaling of this stream first
-                    await scaling.scale(ledger.account, stream.name, unfinished_scaling.replicas)
+                await _ensure_replica_on(primary, stream, ledger, node_count)
                 # a standalone server does not load a consumer that is configured with several replicas
                 await _reset_consumer_replicas(client, stream)
                 if not await move_leader(client, stream.name, to=primary):
@@ -203,6 +198,17 @@ async def _move_streams_to_primary(context: JoinContext, system: JetStreamClient
     await context.in_accounts(system, streams, move_batch, node_count)
     context.record.streams = await _wait_until_moved(context, system, {stream.key for stream in streams})
     context.record.carried = ()  # no backup of a memory stream is current any more
+
+
+async def _ensure_replica_on(server: str, stream: StreamRecord, ledger: Ledger, node_count: int) -> None:
+    """Give a ``server`` a replica of a stream, by scaling the stream to all ``node_count`` nodes of the cluster.
+
+    If the server has a replica already, only finish an interrupted scaling that the stream's configuration records.
+    """
+    if server not in stream.copies:
+        await scaling.scale(ledger.account, stream.name, node_count)
+    elif unfinished_scaling := scaling_note_of(stream.config):
+        await scaling.scale(ledger.account, stream.name, unfinished_scaling.replicas)
 
 
 async def _require_credentials(context: JoinContext, system: JetStreamClient, streams: Sequence[StreamRecord]) -> None:
@@ -330,28 +336,41 @@ async def finish_undo_on_primary(context: JoinContext) -> None:
         # a clustered primary has no quorum here, so its JetStream API does not respond
         is_standalone = not state.is_clustered
         if is_standalone:
-            await context.bring_back(system, 1)
+            await context.bring_back(system, servers=1)
         served_keys = {stream.key for stream in await read_streams(system, context.server_name)}
-
-        async def recreate_and_compare(client: JetStreamClient, batch: Sequence[StreamRecord]) -> None:
-            """Recreate the memory streams and consumers of one account that the restart has lost, and compare."""
-            account = batch[0].account
-            await _recreate_lost_in_restart(client, batch, served_keys)
-            surviving = [stream for stream in batch if stream.key in served_keys]
-            ledger = ledger_of(client, system, 1, context.notify)
-            before = LedgerRecord(
-                account, streams_that_must_survive(record, surviving), await read_reached_limits(ledger.account, None)
-            )
-            differences = await compare_with_earlier(ledger, before, {stream.name: 1 for stream in surviving})
-            record.lost += [f"account {account}: {difference.text}" for difference in differences]
-
         if is_standalone:
-            # accounts without credentials are skipped
-            await context.in_accounts(system, record.streams, recreate_and_compare, 1, skipped=lambda _: None)
+            await _recreate_and_compare_streams(context, system, served_keys)
         record.lost += missing_stream_sentences(record, served_keys)
         await context.remove_keys(system, 1)
     if not record.lost:
         context.file.remove_backups(record)
+
+
+async def _recreate_and_compare_streams(
+    context: JoinContext, system: JetStreamClient, served_keys: set[tuple[str, str]]
+) -> None:
+    """Recreate the memory streams and consumers that the primary lost in its restart, and check the other streams.
+
+    ``served_keys`` has the account and the name of each stream that the restarted primary serves. These streams are
+    compared with their state in the join record, and each difference is added to the record as a loss. Accounts
+    without credentials are skipped.
+    """
+    record = context.record
+
+    async def recreate_and_compare(client: JetStreamClient, batch: Sequence[StreamRecord]) -> None:
+        """Recreate and compare a ``batch`` of streams, which all belong to the account of ``client``."""
+        account = batch[0].account
+        await _recreate_lost_in_restart(client, batch, served_keys)
+        surviving = [stream for stream in batch if stream.key in served_keys]
+        ledger = ledger_of(client, system, 1, context.notify)
+        expected_streams = streams_that_must_survive(record, surviving)
+        reached_limits = await read_reached_limits(ledger.account, None)
+        before = LedgerRecord(account, expected_streams, reached_limits)
+        replica_counts = {stream.name: 1 for stream in surviving}
+        differences = await compare_with_earlier(ledger, before, replica_counts)
+        record.lost += [f"account {account}: {difference.text}" for difference in differences]
+
+    await context.in_accounts(system, record.streams, recreate_and_compare, servers=1, skipped=lambda _: None)
 
 
 async def _recreate_lost_in_restart(

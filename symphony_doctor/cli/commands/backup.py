@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import math
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import click
 
@@ -212,40 +212,57 @@ def verify(
       symphony-doctor backup verify /var/backups/symphony --ask-passphrase
     """  # noqa: D301 - \b keeps click from joining lines
     from symphony_doctor.changes.backup.digests import damaged_files
-    from symphony_doctor.changes.backup.save.text import reasons_document, summary, verified_lines
-    from symphony_doctor.changes.backup.saved_gaps import find_gaps
     from symphony_doctor.sources.backups import open_backup
 
     directory = directory or _directory_of_inventory()
     backup = open_backup(directory, latest_time)
     carry(backup=(str(backup.folder),))  # the commands that the doctor suggests must name the same backup
     damaged = damaged_files(backup)
-    document = {**summary(backup), "damaged": [{"path": path, "reason": why} for path, why in damaged.items()]}
 
-    # the three further tests need intact files. First, decrypt the saved identity; the error is empty on success
+    # the saved identity is decrypted only if the user offers a secret, and if the files are intact
     has_secret = any((passphrase_file, key, ask_passphrase))
     tests_identity = has_secret and not damaged
     identity_error = _test_identity(backup, key, passphrase_file) if tests_identity else ""
-    # second, look for gaps, which are the keys or messages that a saved stream lacks
-    gaps = {} if damaged else find_gaps(backup, backup.manifest.streams)
-    # third, really restore the backup as a trial. The gaps that the trial reports replace those found above
-    trial = None
-    if restore_test and not damaged:
-        from symphony_doctor.workflows.backup import trial as restore_trial
 
-        trial = run_interruptible(restore_trial.restore_test(backup, gaps))
-        document["restore_test"] = trial.document()
-        gaps = trial.gaps
-
-    document["gaps"] = reasons_document(gaps)
-    lines = list(verified_lines(backup, damaged, gaps))
-    if trial:
-        lines += trial.lines(backup)
+    result = _verify_streams(backup, damaged, restore_test=restore_test)
     if tests_identity:
-        _add_identity_result(document, lines, identity_error)
-    _print(document if is_json else lines)
-    has_failed = damaged or identity_error or (trial and trial.failed)
-    return 0 if backup.manifest.is_whole and not has_failed else 1
+        _add_identity_result(result.document, result.lines, identity_error)
+    _print(result.document if is_json else result.lines)
+    has_passed = all((backup.manifest.is_whole, result.has_passed, not identity_error))
+    return 0 if has_passed else 1
+
+
+class _StreamVerification(NamedTuple):
+    """The result of verifying the files and streams of a backup, as a JSON ``document`` and as ``lines`` of text."""
+
+    document: dict[str, Any]
+    lines: list[str]
+    has_passed: bool
+
+
+def _verify_streams(backup: Backup, damaged: dict[str, str], *, restore_test: bool) -> _StreamVerification:
+    """Look for gaps in the streams of a backup, which are keys or messages that they lack, and describe the result.
+
+    With ``restore_test``, also restore the streams into temporary servers. Both tests need intact files, so they are
+    skipped if any file is ``damaged``. Damage or a failed restore fails the verification; a gap is only reported.
+    """
+    from symphony_doctor.changes.backup.save.text import reasons_document, summary, verified_lines
+    from symphony_doctor.changes.backup.saved_gaps import find_gaps
+
+    document = {**summary(backup), "damaged": [{"path": path, "reason": why} for path, why in damaged.items()]}
+    gaps = {} if damaged else find_gaps(backup, backup.manifest.streams)
+    if damaged or not restore_test:
+        document["gaps"] = reasons_document(gaps)
+        return _StreamVerification(document, list(verified_lines(backup, damaged, gaps)), has_passed=not damaged)
+
+    from symphony_doctor.workflows.backup import trial as restore_trial
+
+    # the trial reports the gaps that it is given, and those that it finds itself
+    trial = run_interruptible(restore_trial.restore_test(backup, gaps))
+    document["restore_test"] = trial.document()
+    document["gaps"] = reasons_document(trial.gaps)
+    lines = [*verified_lines(backup, damaged, trial.gaps), *trial.lines(backup)]
+    return _StreamVerification(document, lines, has_passed=not trial.failed)
 
 
 def _add_identity_result(document: dict[str, Any], lines: list[str], error: str) -> None:

@@ -425,26 +425,35 @@ def _with_silent_addresses(
 ) -> list[NodeDraft]:
     """Return the nodes, after accounting for the given client addresses that did not respond and belong to no node.
 
-    If there is one such address, and one node without a client address, the address is that node's. With several,
-    each node without an address gets all the failures as the reason why it is unreachable.
-
-    If every node has an address already, each failed address becomes a further node. That is not done if the doctor
-    has credentials, because the cluster itself then lists its nodes.
+    If some nodes have no client address, the failed addresses are taken to be theirs. Otherwise each failed address
+    becomes a further node. That is not done if the doctor has credentials, because the cluster itself then lists its
+    nodes.
     """
     attempts = _unowned_silent_addresses(members, answers)
-    indexes_without_address = [index for index, member in enumerate(members) if member.node.client_url is None]
-    if len(attempts) == 1 and len(indexes_without_address) == 1:
-        index = indexes_without_address[0]
+    has_node_without_address = any(member.node.client_url is None for member in members)
+    if attempts and has_node_without_address:
+        _assign_failures_to_nodes_without_address(members, attempts)
+        return members
+    if scope.credentials:
+        return members
+    further_nodes = (_with_answers(empty_draft(attempt.address, ("nats",), scope), attempt) for attempt in attempts)
+    return [*members, *(NodeDraft(node, None) for node in further_nodes)]
+
+
+def _assign_failures_to_nodes_without_address(members: list[NodeDraft], attempts: list[ServerAnswers]) -> None:
+    """Record failed connection ``attempts`` in those of the ``members`` that have no client address.
+
+    With one attempt and one such node, the address must be that node's. With several, it is unknown which address
+    belongs to which node, so each node gets all the failures as the reason why it is unreachable.
+    """
+    indexes = [index for index, member in enumerate(members) if member.node.client_url is None]
+    if len(attempts) == 1 and len(indexes) == 1:
+        index = indexes[0]
         members[index] = replace(members[index], node=_with_answers(members[index].node, attempts[0]))
-    elif attempts and indexes_without_address:
-        # it is unknown which address is whose, so each node gets all the failures as its reason
-        no_greeting = _combined_failure(attempts)
-        for index in indexes_without_address:
-            members[index] = replace(members[index], node=replace(members[index].node, greeting=no_greeting))
-    elif not scope.credentials:
-        further_nodes = (_with_answers(empty_draft(attempt.address, ("nats",), scope), attempt) for attempt in attempts)
-        return [*members, *(NodeDraft(node, None) for node in further_nodes)]
-    return members
+        return
+    no_greeting = _combined_failure(attempts)
+    for index in indexes:
+        members[index] = replace(members[index], node=replace(members[index].node, greeting=no_greeting))
 
 
 def _combined_failure(attempts: list[ServerAnswers]) -> Missing:

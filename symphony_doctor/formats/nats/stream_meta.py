@@ -143,41 +143,60 @@ def _is_encrypted(raw: bytes) -> bool:
     return False
 
 
+def _is_valid_name(name: object) -> bool:
+    return isinstance(name, str) and bool(name)
+
+
+def _is_valid_storage(storage: object) -> bool:
+    return storage in ("file", "memory")
+
+
+def _is_valid_replica_count(count: object) -> bool:
+    return isinstance(count, int) and not isinstance(count, bool) and count.bit_length() <= _MAX_INTEGER_BITS
+
+
+def _are_valid_subjects(subjects: object) -> bool:
+    return not subjects or (isinstance(subjects, list) and all(isinstance(subject, str) for subject in subjects))
+
+
+def _is_valid_mirror(mirror: object) -> bool:
+    return mirror is None or _upstream_name(mirror) is not None
+
+
+def _are_valid_sources(sources: object) -> bool:
+    return not sources or (isinstance(sources, list) and all(map(_upstream_name, sources)))
+
+
+_FIELD_RULES: Final[tuple[tuple[str, Callable[[object], bool], str], ...]] = (
+    ("name", _is_valid_name, "the stream's name"),
+    ("storage", _is_valid_storage, '"file" or "memory"'),
+    ("num_replicas", _is_valid_replica_count, "a whole number"),
+    ("subjects", _are_valid_subjects, "a list of subjects"),
+    ("mirror", _is_valid_mirror, "the name of the mirrored stream"),
+    ("sources", _are_valid_sources, "a list of streams"),
+)
+"""For fields of a meta.inf: the key, the test of its value (``None`` if absent), and what an error says is expected."""
+
+
 def _stream_config(fields: dict[str, Any], fingerprint: Fingerprint, *, text: bytes, file: str) -> StreamConfig:
     """Validate the decoded fields of a meta.inf, and return them as a `StreamConfig`.
 
     Raises FormatError with the position of the first invalid field in ``text``, the content of the file.
     """
-
-    def fail(key: str, expected: str) -> NoReturn:
-        _fail_at(text, file, key, expected)
-
-    name = fields.get("name")
-    if not isinstance(name, str) or not name:
-        fail("name", "the stream's name")
-    storage = fields.get("storage")
-    if storage not in ("file", "memory"):
-        fail("storage", '"file" or "memory"')
-    replicas = fields.get("num_replicas")
-    if not isinstance(replicas, int) or isinstance(replicas, bool) or replicas.bit_length() > _MAX_INTEGER_BITS:
-        fail("num_replicas", "a whole number")
-    subjects = fields.get("subjects") or []
-    if not isinstance(subjects, list) or not all(isinstance(subject, str) for subject in subjects):
-        fail("subjects", "a list of subjects")
-    mirror = fields.get("mirror")
-    if mirror is not None and _upstream_name(mirror) is None:
-        fail("mirror", "the name of the mirrored stream")
-    sources = fields.get("sources") or []
-    if not isinstance(sources, list) or not all(map(_upstream_name, sources)):
-        fail("sources", "a list of streams")
+    for key, is_valid, expected in _FIELD_RULES:
+        if not is_valid(fields.get(key)):
+            _fail_at(text, file, key, expected)
+    # unlike the other optional fields, this one may be absent but not null
     if not isinstance(fields.get("Created", ""), str):
-        fail("Created", "a time")
+        _fail_at(text, file, "Created", "a time")
+
+    sources = fields.get("sources") or []
     config = {key: value for key, value in fields.items() if key != "Created"}
     return StreamConfig(
-        name=name,
-        storage="file" if storage == "file" else "memory",
-        num_replicas=max(1, replicas),
-        mirror=_upstream_name(mirror),
+        name=fields["name"],
+        storage="file" if fields["storage"] == "file" else "memory",
+        num_replicas=max(1, fields["num_replicas"]),
+        mirror=_upstream_name(fields.get("mirror")),
         sources=tuple(filter(None, map(_upstream_name, sources))),
         settings=canonical(config, fingerprint),
     )

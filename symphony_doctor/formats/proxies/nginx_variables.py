@@ -178,7 +178,7 @@ def _look_up(source_value: str, entries: Iterable[Directive]) -> str | None:
     As in nginx, the exact string wins, then the first pattern that matches, then the default.
     """
     default = ""
-    by_pattern = None
+    value_of_first_match = None
     for entry in entries:
         if len(entry.arguments) != 1:
             continue  # a flag such as hostnames or volatile
@@ -186,17 +186,26 @@ def _look_up(source_value: str, entries: Iterable[Directive]) -> str | None:
         value = entry.arguments[0]
         if key == "default":
             default = value
-        # such a key is a regular expression
         elif key.startswith("~"):
-            pattern = _compile_key(key)
-            if pattern is None or len(source_value) > _MAX_PATTERN_CHARACTERS:
+            pattern = _safe_pattern(key, source_value)
+            if pattern is None:
                 return None
-            if by_pattern is None and pattern.search(source_value):
-                by_pattern = value
-        # a backslash escapes a key that would otherwise be special, such as "default"
-        elif key.removeprefix("\\").lower() == source_value.lower():
+            if value_of_first_match is None and pattern.search(source_value):
+                value_of_first_match = value
+        elif _is_exact_match(key, source_value):
             return value
-    return default if by_pattern is None else by_pattern
+    return default if value_of_first_match is None else value_of_first_match
+
+
+def _safe_pattern(key: str, text: str) -> re.Pattern[str] | None:
+    """Return the regular expression of a map key ``~PATTERN``; ``None`` if it is invalid, or risky for this text."""
+    pattern = _compile_key(key)
+    return None if len(text) > _MAX_PATTERN_CHARACTERS else pattern
+
+
+def _is_exact_match(key: str, text: str) -> bool:
+    """Tell whether a map key is this text, in any case. A leading backslash only escapes a key such as "default"."""
+    return key.removeprefix("\\").lower() == text.lower()
 
 
 def _entries_with_value(directive_name: str, entries: Iterable[Directive]) -> tuple[Directive, ...]:

@@ -137,14 +137,10 @@ class _Labels:
         unknown. ``redact`` masks secrets in a text.
         """
         router_places, why_ignored = self._routers_to(layer, name)
-        if len({server.options for server in servers}) > 1:
+        if _have_different_options(servers):
             why_ignored = "Traefik ignores the service, because its labels differ between containers"
-        first_place = servers[0].where
         servers_with_port = [server for server in servers if server.has_port]
-        # the reason why the pool may have more servers than are listed; empty if it is complete
-        open_ended = ""
-        if len(servers_with_port) < len(servers):
-            open_ended = f"{first_place}: only the image sets the port of the service"
+        open_ended = _why_pool_is_incomplete(servers)
         section = {
             "services": {
                 name: {"loadBalancer": _load_balancer(servers_with_port or servers, dict(servers[0].options))}
@@ -155,12 +151,8 @@ class _Labels:
         locate = self._locator(router_places, servers)
 
         for pool in traefik.pools(section, layer, self.points, locate, redact):
-            # if no server has a port, the pool ends up without servers
-            pool_servers = tuple(
-                replace(pool_server, unused=why_ignored or server.unused)
-                for pool_server, server in zip(pool.servers, servers_with_port, strict=False)
-            )
-            yield replace(pool, servers=pool_servers, open_ended=open_ended)
+            marked_pool = _with_unused_servers_marked(pool, servers_with_port, why_ignored)
+            yield replace(marked_pool, open_ended=open_ended)
 
     def _locator(self, router_places: dict[str, str], servers: list[_Server]) -> Callable[[str, str], str]:
         """Return a function that gives the ``FILE:LINE`` of the label for an item, such as ``("routers", "web")``.
@@ -304,6 +296,31 @@ def _server(container: compose_file.ComposeService, options: Mapping[str, str], 
     scheme = options.get("loadbalancer.server.scheme", "").lower()
     tls = scheme == "https" or options.get("loadbalancer.server.tls", "").lower() in _TRUE
     return _Server(address, where, service_options, why_unused, has_port=not address.endswith(":"), tls=tls)
+
+
+def _have_different_options(servers: list[_Server]) -> bool:
+    """Tell whether the containers of one service configure it with different labels."""
+    return len({server.options for server in servers}) > 1
+
+
+def _why_pool_is_incomplete(servers: list[_Server]) -> str:
+    """Return why a service may have more backends than the doctor can list; empty if all ports are known."""
+    if all(server.has_port for server in servers):
+        return ""
+    return f"{servers[0].where}: only the image sets the port of the service"
+
+
+def _with_unused_servers_marked(pool: Pool, containers: list[_Server], why_service_is_ignored: str) -> Pool:
+    """Return a pool in which each server has the reason why Traefik does not use it, if there is one.
+
+    ``containers`` are the pool's servers in the same order; if there are none, the pool is left without servers. A
+    reason that concerns the whole service replaces that of a single container.
+    """
+    servers = tuple(
+        replace(server, unused=why_service_is_ignored or container.unused)
+        for server, container in zip(pool.servers, containers, strict=False)
+    )
+    return replace(pool, servers=servers)
 
 
 def _load_balancer(servers: list[_Server], options: Mapping[str, str]) -> dict[str, object]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from datetime import UTC, datetime
 from typing import Any, Final, Literal, TypeAlias
 
@@ -364,7 +364,7 @@ def _report_v1(report: Report, findings: list[FindingV1]) -> ReportV1:
         schema=SCHEMA,
         doctor=DoctorV1(writable(report.doctor_version)),
         generated_at=generated_at.replace("+00:00", "Z"),
-        cluster=ClusterV1(writable(report.cluster_name), [_node(node) for node in report.nodes]),
+        cluster=_cluster(report),
         summary=_summary(report),
         checks=[_check(result) for result in report.results],
         findings=findings,
@@ -373,27 +373,49 @@ def _report_v1(report: Report, findings: list[FindingV1]) -> ReportV1:
         since=_since(report.since) if report.since else None,
         muted=[_finding(muted) for muted in report.muted],
         mutes=[mute_v1(mute_result) for mute_result in report.mutes],
-        thresholds=[
-            ThresholdV1(writable(threshold.code), writable(threshold.name), threshold.value, threshold.usual)
-            for threshold in report.thresholds
-        ],
+        thresholds=_thresholds(report),
         interrupted=report.is_interrupted,
-        access=[
-            AccessV1(access.means.value, writable(access.source), writable(access.account))
-            for access in report.access
-            if access.failure is None
-        ],
-        next_command=writable(shell_line(*report.next_command)) if report.next_command else None,
+        access=_working_access(report),
+        next_command=_command_line(report.next_command),
         verified=_verified(report.overview.verified) if report.overview.verified is not None else None,
         probe=_probe(report.overview.probe) if report.overview.probe is not None else None,
         differences=writable_all(report.differences),
-        pending_restart=writable(shell_line(*report.pending_restart)) if report.pending_restart else None,
-        unfinished=[
-            UnfinishedV1(writable(interrupted.name), writable(interrupted.text), writable(interrupted.command) or None)
-            for interrupted in report.unfinished
-        ],
+        pending_restart=_command_line(report.pending_restart),
+        unfinished=_unfinished_changes(report),
         statements=statements_v1(report),
     )
+
+
+def _cluster(report: Report) -> ClusterV1:
+    return ClusterV1(writable(report.cluster_name), [_node(node) for node in report.nodes])
+
+
+def _thresholds(report: Report) -> list[ThresholdV1]:
+    return [
+        ThresholdV1(writable(threshold.code), writable(threshold.name), threshold.value, threshold.usual)
+        for threshold in report.thresholds
+    ]
+
+
+def _working_access(report: Report) -> list[AccessV1]:
+    """Return the means of access to the cluster that have worked. Those that failed are left out."""
+    return [
+        AccessV1(access.means.value, writable(access.source), writable(access.account))
+        for access in report.access
+        if access.failure is None
+    ]
+
+
+def _command_line(arguments: Sequence[str] | None) -> str | None:
+    """Return a command as one line for a shell; ``None`` if there is no command."""
+    return writable(shell_line(*arguments)) if arguments else None
+
+
+def _unfinished_changes(report: Report) -> list[UnfinishedV1]:
+    return [
+        UnfinishedV1(writable(interrupted.name), writable(interrupted.text), writable(interrupted.command) or None)
+        for interrupted in report.unfinished
+    ]
 
 
 def _since(since: BaselineChanges) -> SinceV1:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Final, Protocol, TypeAlias
 
 from msgspec import Struct
@@ -105,16 +105,10 @@ class RemoteBlocks:
             # ls failed for some stream, but we do not know which. Ask for each alone, so that the others are listed
             return [self.listings(folder, [name])[0] for name in streams]
 
-        def listing_of(name: str) -> Listing:
-            path = f"{folder}/{name}/msgs"
-            blocks = blocks_by_stream.get(name, ())
-            if name not in safe_names or blocks is None:
-                return Missing.of(Reason.NOT_READ, path, "is not a plain directory. Run the doctor on its host")
-            if not is_complete:
-                return Missing.of(Reason.REMOTE_PERMISSION_DENIED, path)
-            return Seen(blocks, path) if name in blocks_by_stream else Missing.of(Reason.NOT_FOUND, path)
-
-        return [listing_of(name) for name in streams]
+        return [
+            _listing_of(folder, name, blocks_by_stream, was_requested=name in safe_names, is_complete=is_complete)
+            for name in streams
+        ]
 
     def read(self, path: str, limit: int) -> Evidence[bytes]:
         """Fetch a file of at most ``limit`` bytes."""
@@ -137,6 +131,28 @@ class RemoteBlocks:
     def _is_gone(self, path: str) -> bool:
         answer = self._ask((f"P {path}",))
         return isinstance(answer, Seen) and answer.value.startswith(b"n")
+
+
+def _listing_of(
+    folder: str,
+    stream: str,
+    blocks_by_stream: Mapping[str, tuple[BlockFile, ...] | None],
+    *,
+    was_requested: bool,
+    is_complete: bool,
+) -> Listing:
+    """Return the blocks of one stream from the output of a remote ``ls``, or the reason why they are unknown.
+
+    A stream was not requested if its name is unsafe in a script. It has ``None`` in ``blocks_by_stream`` if its
+    ``msgs`` is not a directory. ``is_complete`` is false if ``ls`` has failed, which counts as a lack of permission.
+    """
+    path = f"{folder}/{stream}/msgs"
+    blocks = blocks_by_stream.get(stream, ())
+    if not was_requested or blocks is None:
+        return Missing.of(Reason.NOT_READ, path, "is not a plain directory. Run the doctor on its host")
+    if not is_complete:
+        return Missing.of(Reason.REMOTE_PERMISSION_DENIED, path)
+    return Seen(blocks, path) if stream in blocks_by_stream else Missing.of(Reason.NOT_FOUND, path)
 
 
 def parse_listing(answer: bytes) -> tuple[dict[str, tuple[BlockFile, ...] | None], bool]:

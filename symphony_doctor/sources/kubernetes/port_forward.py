@@ -184,12 +184,10 @@ async def _forward_pod(
     try:
         listening_ports = await hosts.remote(node, host).listening_ports(deadline)
     except UnreachedError as error:
-        if pod is not None and pod.waiting:
-            # nothing listens in a container that does not run
-            return () if configured_ports else Missing.of(Reason.NO_CONNECTION, f"pod {pod.name}", pod.waiting)
-        # the shell has failed, and there are no ports to try instead
-        if pod is None or not configured_ports:
-            return error.missing
+        if not configured_ports or pod is None:
+            return _why_ports_are_unknown(pod, error)
+        if pod.waiting:
+            return ()  # nothing listens in a container that does not run
         # some of these ports may be closed, and a connection to a closed port ends kubectl with all its ports
         return await _forward_separately(host, sorted(configured_ports), environment, deadline, stack)
     except TimeoutError:
@@ -197,6 +195,13 @@ async def _forward_pod(
     # with hostNetwork, all ports of the machine are listed, so the configured ones come first
     ports = sorted(listening_ports, key=lambda port: (port not in configured_ports, port))[:_MAX_PORTS]
     return await forward_ports(host, ports, environment, deadline, stack) if ports else ()
+
+
+def _why_ports_are_unknown(pod: Pod | None, shell_error: UnreachedError) -> Missing:
+    """Return why no shell could list the ports of a pod: its container waits to run, or else the shell's own error."""
+    if pod is not None and pod.waiting:
+        return Missing.of(Reason.NO_CONNECTION, f"pod {pod.name}", pod.waiting)
+    return shell_error.missing
 
 
 async def _forward_separately(

@@ -172,9 +172,8 @@ async def _read_node_logs(
     outputs = Outputs({})
     deadline = Deadline.when_stalled(limits.silent, request.seconds + limits.output)
     since = request.history_since
-    # a Compose service has its files on the host, but its output in the container named `output_of`
-    host = docker_host(node.container.output_of) if node.container and node.container.output_of else node.host
-    if isinstance(host, ContainerHost) and not _has_log_file(files):
+    host = _container_with_output(node)
+    if host is not None and not _has_log_file(files):
         from symphony_doctor.sources.logs.containers import collect_output  # noqa: PLC0415 - rarely needed
 
         is_first = _is_first_container(files)
@@ -196,6 +195,15 @@ async def _read_node_logs(
         logs = await _with_journald(logs, files, read_journald, wants_kernel_kills=wants_kernel_kills)
     # mark the logs as read on the real host: unlike in a copy, a lack of new lines is then evidence
     return _NodeLogs(_as_original(logs), outputs)
+
+
+def _container_with_output(node: NodeDirectory) -> ContainerHost | None:
+    """Return the container that has the output of a node's server; ``None`` if the server does not run in one.
+
+    A Compose service can have its files on the host, but its output is in the container that ``output_of`` names.
+    """
+    host = docker_host(node.container.output_of) if node.container and node.container.output_of else node.host
+    return host if isinstance(host, ContainerHost) else None
 
 
 def _is_first_container(files: NodeFiles) -> bool:

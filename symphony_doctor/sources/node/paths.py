@@ -134,8 +134,7 @@ class NodePaths:
         The server's working directory and its storage location are searched first, then the directory of the node. If
         the path exists in none, return where the server would create it, or ``None`` if that is unknown.
         """
-        mounted_path = self._container.outside(str(path), self._directory) if self._container is not None else None
-        in_node = mounted_path or self._directory / path
+        in_node = self._in_node_directory(path)
         if self._may_be_copy and self._is_directory(self._directory / path):
             # a copied configuration still names the storage location of the original node, so the copy's own data wins
             return in_node
@@ -146,14 +145,26 @@ class NodePaths:
             candidate = self._reachable_below(base, reachable_base, path)
             if self._is_directory(candidate):
                 return candidate
-            # the server would create the directory in its working directory, or else in the first base that exists
-            if place_to_create is None and (base is self._working_directory or self._is_directory(reachable_base)):
+            if place_to_create is None and self._would_create_below(base, reachable_base):
                 place_to_create = candidate
         if self._is_directory(in_node):
             return in_node
         if place_to_create:
             return place_to_create
         return in_node if self._container is not None else None
+
+    def _in_node_directory(self, path: PurePath) -> Path | Missing:
+        """Return a relative path below the node's directory, or in the volume that a container has mounted for it."""
+        mounted_path = self._container.outside(str(path), self._directory) if self._container is not None else None
+        return mounted_path or self._directory / path
+
+    def _would_create_below(self, base: PurePath, reachable_base: Path | Missing | None) -> bool:
+        """Tell whether the server could create a missing data directory below ``base``.
+
+        It does so in its working directory, or else in a base that exists. ``reachable_base`` is where the doctor
+        finds ``base``.
+        """
+        return base is self._working_directory or self._is_directory(reachable_base)
 
     def _reachable_below(
         self, base: PurePath, reachable_base: Path | Missing | None, path: PurePath

@@ -124,22 +124,15 @@ class PlanDisplay:
         render = None if includes_restarts else command_printer(session.cluster, session.request)
         ready_steps, waiting_steps = _split_by_system_account(whole_plan)
         restarts = whole_plan.restarts if includes_restarts else ()
-        # the steps that prepare the system account's signing key before the repairs, and spread it after the restarts
-        first_key_steps, last_key_steps = key_steps(whole_plan.key, session)
-        # only the repairs of a later plan need the key, so the step that adds it is shown after the restarts
-        if whole_plan.foresees_key:
-            last_key_steps, _ = key_steps(FORESEEN_KEY, session)
-
-        repaired_ids = whole_plan.repaired
-        # ``is_later``: only the diagnosis after the repairs shows whether the restart is needed
-        later_restarts = [restart for restart in restarts if restart.is_later and waiting_steps]
+        first_restarts, later_restarts = _split_restarts(restarts, has_waiting_steps=bool(waiting_steps))
+        first_key_items, last_key_items = _key_items(whole_plan, session)
         # after a restart just for the key, all repairs are planned again
         restarts_for_key = bool(whole_plan.key and whole_plan.key.is_extra)
         return [
-            *(_key_item(step, repaired_ids) for step in first_key_steps),
+            *first_key_items,
             *_repair_items(ready_steps, render, is_planned_again=restarts_for_key),
-            *(_restart_item(restart) for restart in restarts if restart not in later_restarts),
-            *(_key_item(step, repaired_ids) for step in last_key_steps),
+            *map(_restart_item, first_restarts),
+            *last_key_items,
             *_repair_items(waiting_steps, render, is_planned_again=True),
             *map(_restart_item, later_restarts),
             # findings whose repair needs the new login (deferred), or becomes possible through this plan (foreseen)
@@ -153,6 +146,33 @@ def _split_by_system_account(whole_plan: WholePlan) -> tuple[list[PlannedStep], 
     ready_steps = [planned for planned in steps if planned.id not in whole_plan.waiting]
     waiting_steps = [planned for planned in steps if planned.id in whole_plan.waiting]
     return ready_steps, waiting_steps
+
+
+def _split_restarts(
+    restarts: Sequence[PlannedRestart], *, has_waiting_steps: bool
+) -> tuple[list[PlannedRestart], list[PlannedRestart]]:
+    """Return the restarts to show before the repairs that wait for the system account, and those to show after them.
+
+    A restart comes after these repairs if only the diagnosis that follows them shows whether it is needed.
+    """
+    later_restarts = [restart for restart in restarts if restart.is_later and has_waiting_steps]
+    first_restarts = [restart for restart in restarts if restart not in later_restarts]
+    return first_restarts, later_restarts
+
+
+def _key_items(whole_plan: WholePlan, session: ChangeSession) -> tuple[list[_PlanItem], list[_PlanItem]]:
+    """Return the items that add the system account's signing key: those before the repairs, and after the restarts.
+
+    The key is prepared before the repairs, and is spread after the restarts. If only the repairs of a later plan need
+    the key, the whole step that adds it is shown after the restarts.
+    """
+    first_steps, last_steps = key_steps(whole_plan.key, session)
+    if whole_plan.foresees_key:
+        last_steps, _ = key_steps(FORESEEN_KEY, session)
+    repaired_ids = whole_plan.repaired
+    first_items = [_key_item(step, repaired_ids) for step in first_steps]
+    last_items = [_key_item(step, repaired_ids) for step in last_steps]
+    return first_items, last_items
 
 
 def _key_item(step: ChangeStep, finding_ids: Collection[str]) -> _PlanItem:

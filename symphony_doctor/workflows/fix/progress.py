@@ -100,19 +100,26 @@ class RepairProgress(Struct):
         as tried. Without one, all steps do, except those that need a new plan.
         """
         self.rounds.append(Round(report, tuple(outcomes), frozenset(restarted)))
-        # a rollback can have undone a step since its outcome was noted
-        newest = {outcome.planned.id: outcome for outcome in outcomes}
-        self.outcomes = [newest.get(outcome.planned.id, outcome) for outcome in self.outcomes]
+        self._update_outcomes(outcomes)
         if restarted:
-            self.has_restarted = True
-            self.has_changed = True
-            for reported in report.roots:
-                self.tried.update((reported.id, node) for node in restarted)
+            self._note_restarts(report, restarted)
             # a step that failed while a node was down may work after its restart
             finished_steps = successful_steps(outcomes)
         else:
             finished_steps = [outcome.planned for outcome in outcomes if not _needs_new_plan(outcome, report)]
         self.tried.update((planned.finding, planned.step.action) for planned in finished_steps)
+
+    def _update_outcomes(self, outcomes: Sequence[StepOutcome]) -> None:
+        """Replace the noted outcomes of some steps by newer ones, because a rollback can have undone a step since."""
+        newest = {outcome.planned.id: outcome for outcome in outcomes}
+        self.outcomes = [newest.get(outcome.planned.id, outcome) for outcome in self.outcomes]
+
+    def _note_restarts(self, report: Report, restarted: Collection[str]) -> None:
+        """Remember that nodes were restarted, so that no root finding of the report has them restarted again."""
+        self.has_restarted = True
+        self.has_changed = True
+        for reported in report.roots:
+            self.tried.update((reported.id, node) for node in restarted)
 
     @property
     def started_nodes(self) -> set[str]:

@@ -111,38 +111,25 @@ async def join(request: JoinRequest, session: ChangeSession) -> int:
 async def join_for_fix(change: ConfirmedChange, shells: Sequence[NodeShell]) -> str:
     """Join nodes to one cluster that keeps the data of the first one, the primary. This is a confirmed step of `fix`.
 
-    The join needs a running primary, and a user of its system account. Without a given user, one is made from the
-    primary's seeds; with ``--system-key``, that waits until the primary runs. If the primary is down, or must
-    restart to load a signing key for that account, stop the others and start it alone first.
+    The join needs a running primary and a user of its system account, so both are provided first.
 
     Return a sentence on the result. Raises ``RepairFailed`` after an error, and ``RepairUncertain`` if the join was
     declined or is not complete.
     """
     fix_session = change.session
-    primary, *others = shells
-    # the nodes have different operators and accounts, and the cluster gets those of the primary
-    primary_nodes = tuple(node for node in fix_session.cluster.nodes if node.name == primary.name)
-    primary_only = replace(fix_session.cluster, nodes=primary_nodes)
-    credentials = fix_session.request.credentials
-    if credentials is None and not fix_session.options.system_key:
-        credentials = await system_user(fix_session.access, primary_only)
+    primary_only = _cluster_of_primary(fix_session.cluster, shells[0])
+    credentials = await _available_system_credentials(fix_session, primary_only)
     session = _join_session_within_fix(fix_session, credentials)
     # A join refuses new nodes that --ssh has only found through a route (``is_presumed``). Here the operator has
     # confirmed a plan that names them
     named_shells = tuple(replace(shell, place=replace(shell.place, is_presumed=False)) for shell in shells)
-    # the primary lacks the key, and has no quorum, so that its restart interrupts no service
-    restarts_for_key = credentials is None and _should_restart_for_key(primary_only, fix_session)
-    is_primary_up = any(node.is_up for node in primary_nodes)
+    needs_user = credentials is None
+    restarts_for_key = needs_user and _should_restart_for_key(primary_only, fix_session)
     try:
-        if restarts_for_key or not is_primary_up:
-            await _isolate_primary(change, primary, others, stops_primary=restarts_for_key)
-            if credentials is None:
-                await start_with_key(primary, session)
-            else:
-                await change.start(primary, OUTAGE)
-        if credentials is None:
-            credentials = await system_user_of(primary, session)
-            session.read_from(replace(session.request, credentials=credentials))
+        if needs_user:
+            await _start_primary_and_log_in(change, shells, primary_only, session, restarts_for_key=restarts_for_key)
+        else:
+            await _start_primary_if_down(change, shells, primary_only)
         status = await join(JoinRequest(named_shells, addresses={}), session)
     except Declined:
         status = 1
@@ -151,6 +138,54 @@ async def join_for_fix(change: ConfirmedChange, shells: Sequence[NodeShell]) -> 
     if status:
         raise RepairUncertain("see the output of the join above for the remaining steps")
     return f"{', '.join(shell.name for shell in shells)} are now one cluster"
+
+
+def _cluster_of_primary(cluster: Cluster, primary: NodeShell) -> Cluster:
+    """Return the cluster with the primary as its only node. The others can have different operators and accounts."""
+    primary_nodes = tuple(node for node in cluster.nodes if node.name == primary.name)
+    return replace(cluster, nodes=primary_nodes)
+
+
+async def _available_system_credentials(fix_session: ChangeSession, primary_only: Cluster) -> Credentials | None:
+    """Return the given user of the system account, or else one that is made from the primary's seeds.
+
+    With ``--system-key`` and no given user, return ``None``: the user is then made once the primary runs.
+    """
+    credentials = fix_session.request.credentials
+    if credentials is None and not fix_session.options.system_key:
+        return await system_user(fix_session.access, primary_only)
+    return credentials
+
+
+async def _start_primary_if_down(change: ConfirmedChange, shells: Sequence[NodeShell], primary_only: Cluster) -> None:
+    """If the primary, the first of the ``shells``, is down, stop the other nodes and start it alone."""
+    primary, *others = shells
+    is_primary_up = any(node.is_up for node in primary_only.nodes)
+    if not is_primary_up:
+        await _isolate_primary(change, primary, others, stops_primary=False)
+        await change.start(primary, OUTAGE)
+
+
+async def _start_primary_and_log_in(
+    change: ConfirmedChange,
+    shells: Sequence[NodeShell],
+    primary_only: Cluster,
+    session: ChangeSession,
+    *,
+    restarts_for_key: bool,
+) -> None:
+    """Make a user of the system account on the primary, the first of the ``shells``, and give it to ``session``.
+
+    If the primary is down, stop the others, and start it alone with a signing key for that account. With
+    ``restarts_for_key``, do that also if it is running, because it lacks the key.
+    """
+    primary, *others = shells
+    is_primary_up = any(node.is_up for node in primary_only.nodes)
+    if restarts_for_key or not is_primary_up:
+        await _isolate_primary(change, primary, others, stops_primary=restarts_for_key)
+        await start_with_key(primary, session)
+    credentials = await system_user_of(primary, session)
+    session.read_from(replace(session.request, credentials=credentials))
 
 
 async def _isolate_primary(
@@ -212,20 +247,15 @@ async def _begin(request: JoinRequest, last: JoinRecord | None, file: RecordFile
     confirmed and executed.
     """
     join_id = f"{time.strftime('%Y%m%d')}-{secrets.token_hex(2)}"
-    is_offline = request.mode is Mode.CONFIG_ONLY and session.request.credentials is None
-    replaced = () if is_offline else request.replaced
+    replaced = _servers_to_replace(request, session)
     plan = await plan_join(request.shells, request.addresses, session, replaced, join_id)
     record = _new_record(request, plan, join_id, last)
     propose_keys(session)  # turns on --temporary-keys if a person will confirm the plan
-    moves_streams_aside = bool(plan.held)
-    leaves_too_few_replicas = bool(plan.limited)
-    if moves_streams_aside or leaves_too_few_replicas:
-        # an earlier confirmation does not cover these effects
+    if _needs_own_confirmation(plan):
         session.ask_again()
     context = JoinContext(plan.nodes, record, file, session)
     context.notify("\n".join((*plan_lines(plan, join_id), *keys_lines(session, plan.accounts))))
-    # a plan has no `state` of the primary's server if it was made from the files alone
-    stops_nodes = plan.state is not None and request.mode is not Mode.CONFIG_ONLY and not plan.is_complete
+    stops_nodes = _will_stop_nodes(plan, request.mode)
     await check_plan(plan, session, stops=stops_nodes)
     if plan.replacement is not None and stops_nodes:
         # for --replace, record the former hosts, and find backups of the streams that were lost with them
@@ -236,22 +266,55 @@ async def _begin(request: JoinRequest, last: JoinRecord | None, file: RecordFile
         new_plan = await plan_join(request.shells, request.addresses, session, replaced, join_id)
         if difference := plan.difference(new_plan):
             raise ClusterChanged(difference)
-        record.streams = new_plan.streams
-        record.server_version = new_plan.state.version if new_plan.state else ""
-        # the mirrors in memory that need no backup, because their origins refill them
-        record.refilled = tuple(stream.key for stream in new_plan.streams if stream.refills)
+        _record_streams(record, new_plan)
 
     if request.mode is Mode.DRY_RUN:
         return await _finish_dry_run(plan, context, stops_nodes=stops_nodes)
     if plan.is_complete:
-        last_context = JoinContext(plan.nodes, last or record, file, session)
-        await _finish_already_joined(last_context, removes_keys=last is not None and request.mode is Mode.JOIN)
+        await _finish_complete_plan(plan, context, last, request.mode)
         return 0
     if request.mode is Mode.CONFIG_ONLY:
         async with context.change("Write this configuration?", verify_plan), context.all_directories():
             await _write_config_only(context)
         return 0
     return await _confirm_and_join(plan, context, verify_plan, is_replacement=bool(replaced))
+
+
+async def _finish_complete_plan(plan: JoinPlan, context: JoinContext, last: JoinRecord | None, mode: Mode) -> None:
+    """Report that the nodes of a plan are one cluster already.
+
+    If there is a record of a previous join (``last``), a real join also removes the temporary signing keys that it has
+    left. That work uses the previous record instead of the new one in ``context``.
+    """
+    last_context = JoinContext(plan.nodes, last or context.record, context.file, context.session)
+    await _finish_already_joined(last_context, removes_keys=last is not None and mode is Mode.JOIN)
+
+
+def _servers_to_replace(request: JoinRequest, session: ChangeSession) -> Sequence[str]:
+    """Return the servers of ``--replace``; none if ``--config-only`` runs without credentials, and so is offline."""
+    is_offline = request.mode is Mode.CONFIG_ONLY and session.request.credentials is None
+    return () if is_offline else request.replaced
+
+
+def _needs_own_confirmation(plan: JoinPlan) -> bool:
+    """Tell whether a join has effects that an earlier confirmation in the same session does not cover."""
+    moves_streams_aside = bool(plan.held)
+    leaves_too_few_replicas = bool(plan.limited)
+    return moves_streams_aside or leaves_too_few_replicas
+
+
+def _will_stop_nodes(plan: JoinPlan, mode: Mode) -> bool:
+    """Tell whether executing a plan stops nodes. It does not if it only writes files, or if nothing is left to join."""
+    is_planned_from_files_alone = plan.state is None
+    return not (is_planned_from_files_alone or mode is Mode.CONFIG_ONLY or plan.is_complete)
+
+
+def _record_streams(record: JoinRecord, plan: JoinPlan) -> None:
+    """Put the streams and the server version that a plan has observed into the join record."""
+    record.streams = plan.streams
+    record.server_version = plan.state.version if plan.state else ""
+    # the mirrors in memory that need no backup, because their origins refill them
+    record.refilled = tuple(stream.key for stream in plan.streams if stream.refills)
 
 
 async def _finish_dry_run(plan: JoinPlan, context: JoinContext, *, stops_nodes: bool) -> int:

@@ -35,15 +35,15 @@ def _planned_action(comparison: BucketComparison, key: ComparedKey) -> str:
         verb = "Overwrite"
     else:
         verb = "Write back"
+    return f"{verb} each {key.state} {_noun_in_plan(key)}"
 
-    # only an object has ``info``
+
+def _noun_in_plan(key: ComparedKey) -> str:
+    """Return what a plan calls an entry of a bucket: a key, an object or a link. Only the last two have ``info``."""
     if not key.info:
-        noun = "key"
-    elif key.info.options and key.info.options.get("link"):
-        noun = "link, not its target"
-    else:
-        noun = "object"
-    return f"{verb} each {key.state} {noun}"
+        return "key"
+    is_link = key.info.options and key.info.options.get("link")
+    return "link, not its target" if is_link else "object"
 
 
 def plan_lines(backup: Backup, buckets: Sequence[BucketComparison], *, is_diff: bool) -> Iterator[str]:
@@ -56,10 +56,7 @@ def plan_lines(backup: Backup, buckets: Sequence[BucketComparison], *, is_diff: 
     pending: list[ComparedKey] = []
     for comparison in buckets:
         yield from _bucket_lines(comparison, is_diff=is_diff)
-        # ``matched`` counts the selected keys of the backup, and ``keys`` lists only those that differ. A key that was
-        # added after the backup is listed too, but has no sequence, and is not subtracted.
-        differing_count = sum(1 for key in comparison.keys if key.sequence)
-        unchanged_count += comparison.matched - differing_count
+        unchanged_count += _count_unchanged(comparison)
         pending += comparison.pending
     if unchanged_count:
         yield f"Unchanged since the backup: {unchanged_count:,}."
@@ -68,6 +65,16 @@ def plan_lines(backup: Backup, buckets: Sequence[BucketComparison], *, is_diff: 
     # only an object has ``info``
     if any(key.info and key.state == "changed" for key in pending):
         yield "The content of an overwritten object stays in its bucket, and takes room."
+
+
+def _count_unchanged(comparison: BucketComparison) -> int:
+    """Return how many of the selected keys of the backup are still the same in the live bucket.
+
+    ``matched`` counts the selected keys of the backup, and ``keys`` lists the keys that differ. That list also has
+    the keys that were added after the backup. They have no sequence in the backup, and are not subtracted.
+    """
+    differing_count = sum(1 for key in comparison.keys if key.sequence)
+    return comparison.matched - differing_count
 
 
 def _bucket_lines(comparison: BucketComparison, *, is_diff: bool) -> Iterator[str]:
@@ -85,23 +92,39 @@ def _bucket_lines(comparison: BucketComparison, *, is_diff: bool) -> Iterator[st
 
 
 def result_lines(buckets: Sequence[BucketComparison], undo: str, *, is_complete: bool) -> Iterator[str]:
-    """Yield the result of a restore. ``undo`` is the command that takes it back; empty if nothing was tried."""
+    """Yield the result of a restore of single keys: the failures, how to undo it, and how much was restored.
+
+    ``undo`` is the command that takes the restore back. It is empty if the restore did not try to write anything.
+    """
     was_tried = bool(undo)
-    restored = Counter[str]()
-    for comparison in buckets:
-        if was_tried and comparison.has_errors:
-            yield f"Not restored in {comparison.label}: {comparison.error}"
-            yield from reason_lines((comparison.bucket.name(key.subject), key.error) for key in comparison.keys)
-        for key in comparison.keys:
-            if key.is_restored:
-                noun = "object" if key.info else "key"
-                restored[noun] += 1
+    if was_tried:
+        yield from _failure_lines(buckets)
+    restored = _count_restored(buckets)
     if restored:
         yield "To undo this, run:"
         yield f"  {undo}"
     counts = " and ".join(plural(count, noun) for noun, count in sorted(restored.items()))
     warning = "" if is_complete else " The restore is incomplete."
     yield f"Restored {counts or 'nothing'}.{warning}"
+
+
+def _failure_lines(buckets: Sequence[BucketComparison]) -> Iterator[str]:
+    """Yield the error of each bucket that was not fully restored, followed by the errors of its single keys."""
+    for comparison in buckets:
+        if comparison.has_errors:
+            yield f"Not restored in {comparison.label}: {comparison.error}"
+            yield from reason_lines((comparison.bucket.name(key.subject), key.error) for key in comparison.keys)
+
+
+def _count_restored(buckets: Sequence[BucketComparison]) -> Counter[str]:
+    """Count the restored entries of all buckets under the nouns "key" and "object". Only an object has ``info``."""
+    restored = Counter[str]()
+    for comparison in buckets:
+        for key in comparison.keys:
+            if key.is_restored:
+                noun = "object" if key.info else "key"
+                restored[noun] += 1
+    return restored
 
 
 def document(backup: Backup, buckets: Sequence[BucketComparison], plan_id: str) -> dict[str, Any]:

@@ -156,31 +156,37 @@ def load_refusal(room: Room, saved: SavedStream, configs: Iterable[Config], unpa
     """Return why a server would refuse to load an archive with each of these ``configs``; empty if one of them fits.
 
     ``room`` has the limits and the usage of servers and accounts. The existing stream of the same name counts as
-    deleted. ``consumers`` is the number of consumers in the archive. Some server versions count the ``unpacked``
-    bytes of a tar file against the limits too (stream.go, ``RestoreStream``).
+    deleted. ``unpacked`` is the size of the archive's tar file, and ``consumers`` the number of its consumers.
 
-    The reason is that of the last configuration, unless the account forbids that one outright.
+    Each configuration is a fallback for the one before it, so the reason for the last one is returned. But if the
+    account forbids a fallback outright, that explains little, and the earlier reason stays.
     """
     room = _after_deleting(room, {saved.key})
-    no_server_counts_tar = all(node.version and node.version not in TAR_COUNTS_AGAINST_LIMITS for node in room.nodes)
-    if no_server_counts_tar:
-        unpacked = 0
+    tar_bytes = unpacked if _may_count_tar(room) else 0
     reason = ""
     for config in configs:
         use = StreamUse.from_api(saved.account, config, size=0, nodes=(), consumers=consumers)
-        use_with_tar = replace(use, max_bytes=use.max_bytes + unpacked)
+        use_with_tar = replace(use, max_bytes=use.max_bytes + tar_bytes)
         (verdict,) = preflight(room, [ReplicaChange(use, use.replicas)])
         (verdict_with_tar,) = preflight(room, [ReplicaChange(use_with_tar, use.replicas)])
-        unmet_needs = list(verdict.needs)
         # the tar file counts against the storage, but not against the account's rules for a stream's max_bytes
-        unmet_needs += [need for need in verdict_with_tar.needs if need.shortage is not Shortage.MAX_BYTES]
+        needs_of_tar = [need for need in verdict_with_tar.needs if need.shortage is not Shortage.MAX_BYTES]
+        unmet_needs = [*verdict.needs, *needs_of_tar]
         if not unmet_needs:
             return ""
-        # a fallback configuration that the account forbids explains less than the refusal before it
-        is_forbidden = unmet_needs[0].shortage in {Shortage.TIER, Shortage.MAX_BYTES}
-        if not reason or not is_forbidden:
-            reason = unmet_needs[0].sentence
+        first_need = unmet_needs[0]
+        is_forbidden_by_account = first_need.shortage in {Shortage.TIER, Shortage.MAX_BYTES}
+        if not reason or not is_forbidden_by_account:
+            reason = first_need.sentence
     return reason
+
+
+def _may_count_tar(room: Room) -> bool:
+    """Tell whether any server may count the unpacked tar file of a restore against the storage limits.
+
+    Some versions do (stream.go, ``RestoreStream``). A server of an unknown version can be one of them.
+    """
+    return any(not node.version or node.version in TAR_COUNTS_AGAINST_LIMITS for node in room.nodes)
 
 
 def has_room_beside(room: Room, saved: SavedStream, replicas: int, size: int) -> bool:
@@ -259,19 +265,23 @@ def _after_deleting(room: Room, keys: set[Key]) -> Room:
 
 
 def _node_after_deleting(node: NodeRoom, deleted: Sequence[StreamUse]) -> NodeRoom:
-    """Return the room of a node without its replicas of the ``deleted`` streams."""
+    """Return the storage that a node will have once its replicas of the ``deleted`` streams are gone."""
     on_node = [stream for stream in deleted if node.name in stream.nodes]
     on_disk = [stream for stream in on_node if stream.is_file]
     in_memory = [stream for stream in on_node if not stream.is_file]
-    free_disk = node.free_disk
-    if free_disk is not None:
-        free_disk += sum(stream.size or 0 for stream in on_disk)
     return replace(
         node,
         file=_space_after_deleting(node.file, on_disk),
         memory=_space_after_deleting(node.memory, in_memory),
-        free_disk=free_disk,
+        free_disk=_free_disk_after_deleting(node, on_disk),
     )
+
+
+def _free_disk_after_deleting(node: NodeRoom, deleted: Sequence[StreamUse]) -> int | None:
+    """Return the free bytes on a node's disk without the ``deleted`` file streams; ``None`` if that is unknown."""
+    if node.free_disk is None:
+        return None
+    return node.free_disk + sum(stream.size or 0 for stream in deleted)
 
 
 def _space_after_deleting(space: Space, deleted: Sequence[StreamUse]) -> Space:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from typing import NamedTuple
 
 import msgspec
@@ -21,6 +21,7 @@ from symphony_doctor.changes.backup.restore.plan import (
 from symphony_doctor.changes.jetstream.closing import restoring
 from symphony_doctor.changes.jetstream.server_reports import StreamRecord
 from symphony_doctor.formats.backup_manifest import SavedConsumer, SavedStream
+from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.mirroring import Origins, Refill, is_system_view
 from symphony_doctor.model.server_versions import MIRROR_CHECKS_REVISIONS
 
@@ -128,35 +129,50 @@ class _MirrorPlanner:
     def add_mirrors(self) -> RestorePlan:
         """Return the plan with a step for each mirror that is rebuilt because its origin is restored.
 
-        A rebuild deletes the mirror and creates it again. A mirror with nothing newer than the backup also works
-        without that, so its rebuild is optional. Such a one is planned only if it is feasible, and if the servers'
-        version refills mirrors reliably.
+        A rebuild deletes the mirror and creates it again. The mirrors are planned in waves: if C mirrors B and B
+        mirrors A, then B is planned first, because the decision for C depends on that for B.
         """
         plan = self._plan
         origin_by_mirror = self._origins_of_mirrors()
         future_cluster = plans.with_pushed(self._situation.cluster, plan.accounts)
         mirrors = set[Key]()
-        # a mirror of a mirror is in a later wave than its origin, because it depends on the decision for that one
         for wave in in_waves(origin_by_mirror, lambda key: [origin_by_mirror[key]]):
-            rebuilds = {}
-            steps = {}
-            for key in wave:
-                if rebuild := self._find_rebuild(key, origin_by_mirror[key]):
-                    rebuilds[key] = rebuild
-                    steps[key] = self._plan_rebuild(key, origin_by_mirror[key], rebuild)
-
-            accounts = {account for account, _ in steps}
-            # the check needs a step for each account; a rebuild changes no JWT
-            account_steps = [AccountDecision(account, RestoreAction.KEEP) for account in accounts]
-            checked_steps = plans.check_feasibility(self._situation, account_steps, future_cluster, steps, plan.version)
-            for key, step in checked_steps.items():
-                is_required = not rebuilds[key].is_optional
-                # before NATS 2.11.5, a mirror stalls if the expected revision of a key differs from its own content
-                can_rebuild_reliably = step.action.changes and plan.version not in MIRROR_CHECKS_REVISIONS
-                if is_required or can_rebuild_reliably:
-                    self._steps[key] = step
-                    mirrors.add(key)
+            wave_origins = {key: origin_by_mirror[key] for key in wave}
+            steps = self._plan_wave(wave_origins, future_cluster)
+            self._steps.update(steps)
+            mirrors.update(steps.keys())
         return replace(plan, streams=tuple(self._steps.values()), mirrors=frozenset(mirrors))
+
+    def _plan_wave(self, origin_by_mirror: Mapping[Key, Key], future_cluster: Cluster) -> dict[Key, StreamDecision]:
+        """Return the steps that rebuild some mirrors, none of which is the origin of another.
+
+        The steps are checked against ``future_cluster``, which has the restored account JWTs and thus their limits.
+        """
+        rebuilds = {}
+        steps = {}
+        for key, origin_key in origin_by_mirror.items():
+            if rebuild := self._find_rebuild(key, origin_key):
+                rebuilds[key] = rebuild
+                steps[key] = self._plan_rebuild(key, origin_key, rebuild)
+
+        accounts = {account for account, _ in steps}
+        # the check needs a step for each account; a rebuild changes no JWT
+        account_steps = [AccountDecision(account, RestoreAction.KEEP) for account in accounts]
+        checked_steps = plans.check_feasibility(
+            self._situation, account_steps, future_cluster, steps, self._plan.version
+        )
+        return {key: step for key, step in checked_steps.items() if self._belongs_in_plan(rebuilds[key], step)}
+
+    def _belongs_in_plan(self, rebuild: _Rebuild, step: StreamDecision) -> bool:
+        """Tell whether the plan includes the ``step`` for the rebuild of a mirror. It always includes a required one.
+
+        A mirror with nothing newer than the backup also works without a rebuild. It gets one only if the step is
+        feasible, and if the servers refill mirrors reliably. Before NATS 2.11.5 they do not: a mirror stalls if the
+        expected revision of a key differs from its own content.
+        """
+        if not rebuild.is_optional:
+            return True
+        return step.action.changes and self._plan.version not in MIRROR_CHECKS_REVISIONS
 
     def _origins_of_mirrors(self) -> dict[Key, Key]:
         """Return the origin of each existing or recorded mirror. The oldest mirrors that got messages come first.
@@ -174,9 +190,7 @@ class _MirrorPlanner:
         An existing mirror needs one if this run restores its origin, or if the journal shows that an unfinished run
         has left its rebuild undone. A mirror that this run restores from its own archive needs none.
         """
-        mirror_step = self._steps.get(key)
-        is_restored_from_archive = mirror_step and mirror_step.action.changes and mirror_step.saved.archive
-        if is_restored_from_archive:
+        if self._is_restored_from_archive(key):
             return None
         live = self._situation.streams.get(key)
         if live and not live.is_mirror:
@@ -187,6 +201,11 @@ class _MirrorPlanner:
         if open_mirror and origin_step and origin_step.action.changes:
             return self._new_rebuild(open_mirror, origin_step)
         return self._unfinished_rebuild(key, origin_key)
+
+    def _is_restored_from_archive(self, key: Key) -> bool:
+        """Tell whether the plan restores a stream, and the backup has an archive with its messages."""
+        step = self._steps.get(key)
+        return bool(step and step.action.changes and step.saved.archive)
 
     def _stream_if_open(self, key: Key) -> StreamRecord | None:
         """Return an existing stream, unless it is the closed remainder of an interrupted restore."""
@@ -233,23 +252,26 @@ class _MirrorPlanner:
     def _unfinished_rebuild(self, key: Key, origin_key: Key) -> _Rebuild | None:
         """Return the rebuild of a mirror that an earlier, unfinished restore has left undone, if there is one.
 
-        That is the case if the run has recorded the rebuild in the journal and has restored the origin, but not the
-        mirror. ``history.unfinished`` has the streams that such runs have restored.
+        That is the case if that restore has recorded the rebuild in the journal and has restored the origin, but has
+        ended before it rebuilt the mirror.
         """
-        history = self._situation.history
         recorded = self._recorded.get(key)
-        if recorded is None or origin_key not in history.unfinished:
+        if recorded is None:
             return None
-        # the existing mirror, unless an interrupted restore has left it closed to clients
-        open_mirror = self._stream_if_open(key)
-        is_rebuilt = open_mirror and key in history.unfinished and plans.is_restored(history, open_mirror)
-        if is_rebuilt:
+        was_origin_restored = origin_key in self._situation.history.unfinished
+        if not was_origin_restored or self._was_rebuilt(key):
             return None
         live = self._situation.streams.get(key)
         still_exists = live is not None and plans.is_original(recorded.definition, live)
         if not recorded.is_allowed and not still_exists:
-            return None  # the doctor was not allowed to delete it, so its owner did
+            return None  # the mirror is gone, and the doctor was not allowed to delete it. So its owner has deleted it
         return recorded
+
+    def _was_rebuilt(self, key: Key) -> bool:
+        """Tell whether an unfinished restore has already created this mirror again, and has opened it to clients."""
+        history = self._situation.history
+        open_mirror = self._stream_if_open(key)
+        return bool(open_mirror and key in history.unfinished and plans.is_restored(history, open_mirror))
 
     def _plan_rebuild(self, key: Key, origin_key: Key, rebuild: _Rebuild) -> StreamDecision:
         """Return the step that deletes a mirror and creates it again, or that asks for the operator's confirmation.

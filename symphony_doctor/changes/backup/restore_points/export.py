@@ -99,17 +99,10 @@ async def _download_batch(
     ``folder`` and lasts as long as ``stack``. Raises ``NotDoneError`` before any download if the disk is too small.
     """
     streams_by_place = {}
-    download_bytes = 0
     for place in places:
-        streams = [KeptStream(*key) for key in batch if key in place.streams]
-        if streams:
+        if streams := [KeptStream(*key) for key in batch if key in place.streams]:
             streams_by_place[place] = streams
-            directories = [f"{place.path}/{stream.directory}" for stream in streams]
-            download_bytes += await size_of(place.shell, *directories)
-    # the snapshots that are made of the downloads take at most as much space again
-    needed = 2 * download_bytes
-    if needed > usable_space(folder):
-        raise NotDoneError(f"the streams need {format_size(needed)} in {folder}. Use --journal DIR on another disk")
+    await _require_room_for_download(streams_by_place, folder)
 
     files_by_stream: dict[Key, dict[StreamLocation, Files]] = defaultdict(dict)
     for place, streams in streams_by_place.items():
@@ -119,6 +112,22 @@ async def _download_batch(
         for stream in streams:
             files_by_stream[stream.account, stream.name][place] = files_by_directory.get(stream.directory, {})
     return files_by_stream
+
+
+async def _require_room_for_download(
+    streams_by_place: Mapping[StreamLocation, Sequence[KeptStream]], folder: Path
+) -> None:
+    """Raise ``NotDoneError`` unless ``folder`` has room for twice the size that these streams have on their nodes.
+
+    The downloads take that size once, and the snapshots that are made of them take at most as much again.
+    """
+    download_bytes = 0
+    for place, streams in streams_by_place.items():
+        directories = [f"{place.path}/{stream.directory}" for stream in streams]
+        download_bytes += await size_of(place.shell, *directories)
+    needed = 2 * download_bytes
+    if needed > usable_space(folder):
+        raise NotDoneError(f"the streams need {format_size(needed)} in {folder}. Use --journal DIR on another disk")
 
 
 def _files_in(file: IO[bytes]) -> Mapping[str, Files]:
@@ -173,8 +182,8 @@ def _export_stream(
         return
 
     best = _most_complete(list(replicas.values()))
-    # a replica is covered if it has no message that would be lost with it; any other one is a second copy
-    covered = {place: replica for place, replica in replicas.items() if replica is best or best.covers(replica)}
+    covered = _replicas_covered_by(best, replicas)
+    # the snapshot does not replace the other replicas, because they can have messages that it lacks
     export.second_copies += [(place, key) for place in files if place not in covered]
     # the number of replicas that have exactly the messages of the snapshot
     export.complete_copies[key] = sum(replica.sequences == best.sequences for replica in covered.values())
@@ -182,6 +191,13 @@ def _export_stream(
     # the subfolders of the snapshots are numbered
     subfolder = str(len(export.streams))
     export.streams[key] = _write_snapshot(best, consumer_sources, folder, subfolder)
+
+
+def _replicas_covered_by(
+    best: ReplicaFiles, replicas: Mapping[StreamLocation, ReplicaFiles]
+) -> dict[StreamLocation, ReplicaFiles]:
+    """Return the replicas that a snapshot of ``best`` can replace without the loss of a message, including ``best``."""
+    return {place: replica for place, replica in replicas.items() if replica is best or best.covers(replica)}
 
 
 def _most_complete(replicas: Sequence[ReplicaFiles]) -> ReplicaFiles:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
 from datetime import UTC, datetime
 from pathlib import Path
@@ -145,18 +145,8 @@ def expected_losses(
     counts in ``expected_streams``. Counts do not show deleted keys, so the second uses the ``newest`` existing
     backup in its place. If both find a loss in a stream, the first is reported.
     """
-    losses = {}
     uncovered = _uncovered_streams(folder, remaining_folders)
-    # first estimate: the expected message counts
-    for stream in uncovered:
-        key = stream.saved.key
-        if key in expected_streams.messages:
-            stream.compare_count(expected_streams.messages[key])
-        # the streams of an unlisted account are not all known, so the next backup may still have this one
-        is_unknown = key not in expected_streams.messages and stream.saved.account in expected_streams.unlisted
-        if not (stream.is_covered or is_unknown):
-            losses[key] = stream.as_loss()
-    # second estimate: the content of the newest backup
+    losses = _losses_by_expected_counts(uncovered, expected_streams)
     if uncovered and folder != newest:
         for loss in losses_of(folder, {*remaining_folders, newest}):
             # no other existing backup has the stream, but the next one will
@@ -164,6 +154,26 @@ def expected_losses(
             if not will_have_copy:
                 losses.setdefault(loss.key, loss)
     return list(losses.values())
+
+
+def _losses_by_expected_counts(
+    streams_at_risk: Iterable[_StreamAtRisk], expected_streams: ExpectedStreams
+) -> dict[Key, BackupLoss]:
+    """Return the loss of each stream that the next backup will lack, or will have with less than half of its content.
+
+    If the streams of an account could not all be listed, the next backup may have one that is not expected. No loss is
+    predicted for such a stream.
+    """
+    losses = {}
+    for stream in streams_at_risk:
+        key = stream.saved.key
+        if key in expected_streams.messages:
+            stream.compare_count(expected_streams.messages[key])
+        elif stream.saved.account in expected_streams.unlisted:
+            continue
+        if not stream.is_covered:
+            losses[key] = stream.as_loss()
+    return losses
 
 
 def _uncovered_streams(folder: Path, remaining_folders: Collection[Path]) -> list[_StreamAtRisk]:
@@ -177,20 +187,28 @@ def _uncovered_streams(folder: Path, remaining_folders: Collection[Path]) -> lis
         return []
     uncovered = {saved.key: _StreamAtRisk(backup, saved) for saved in backup.manifest.streams if saved.files}
     for other in _nearest_first(folder, remaining_folders):
-        for copy in other.manifest.streams:
-            stream = uncovered.get(copy.key)
-            if stream is None:
-                # this backup does not have the stream, or a nearer one covers it already
-                continue
-            has_archive = copy.archive is not None and other.has(copy.archive)
-            if not has_archive:
-                continue
-            stream.compare(other, copy)
-            if stream.is_covered:
-                del uncovered[copy.key]
+        _drop_covered_streams(uncovered, other)
         if not uncovered:
             break
     return list(uncovered.values())
+
+
+def _drop_covered_streams(streams_at_risk: dict[Key, _StreamAtRisk], other: Backup) -> None:
+    """Compare the streams at risk with their copies in an ``other`` backup, and remove those that are then covered.
+
+    A stream is covered once the compared backups have at least half of its keys or messages. A copy counts only if
+    its archive exists.
+    """
+    for copy in other.manifest.streams:
+        stream = streams_at_risk.get(copy.key)
+        if stream is None:
+            continue
+        has_archive = copy.archive is not None and other.has(copy.archive)
+        if not has_archive:
+            continue
+        stream.compare(other, copy)
+        if stream.is_covered:
+            del streams_at_risk[copy.key]
 
 
 def _nearest_first(folder: Path, others: Collection[Path]) -> Iterator[Backup]:

@@ -880,6 +880,11 @@ def _check_key_pairs(tls: Map) -> Iterator[Problem]:
     pairs = list_items(tls.get("certs", "certificates"))
     if has_certificate and pairs:
         yield Problem(pairs[0].position, "tls: the server accepts either cert_file or certs")
+    yield from _check_entries_of_certs(pairs)
+
+
+def _check_entries_of_certs(pairs: Sequence[Value]) -> Iterator[Problem]:
+    """Yield a problem for each entry of the list ``certs`` that lacks its certificate or its key."""
     for pair in pairs:
         if isinstance(pair, Map) and (pair.get("cert_file") is None or pair.get("key_file") is None):
             yield Problem(pair.position, "certs: expected a cert_file and a key_file in each entry")
