@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from functools import partial
 from itertools import chain
 
 from msgspec.structs import replace
@@ -570,19 +571,14 @@ def config_not_loaded(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `symphony-doctor run` shows no CF011.
     """
-    # this covers symphony.config; the rest is about nats.config
     yield from symphony_not_loaded(cluster)
+    # the rest is about nats.config
     changed_file_findings: list[Finding] = []
-    for node in cluster.nodes:
-        if node.is_down or terminating(node) is not None:
-            continue  # its next start loads the file anyway
-        file_state = effective.file_state(node)
-        if file_state is effective.FileState.LOADED:
-            continue
-        has_file_changed = file_state is effective.FileState.CHANGED
+    for node in filter(_may_run_with_former_file, cluster.nodes):
+        has_file_changed = effective.file_state(node) is effective.FileState.CHANGED
         # these are the settings whose value in the file is not in use yet
         pending_settings = effective.pending_settings(node)
-        evidence = (*_digest_evidence(node), *(_setting_evidence(node, setting) for setting in pending_settings))
+        evidence = (*_digest_evidence(node), *map(partial(_setting_evidence, node), pending_settings))
         if refusal := _refused_reload(node):
             finding = _refused_reload_finding(cluster, node, refusal, evidence)
             yield _with_pending_settings(finding, pending_settings)
@@ -597,6 +593,16 @@ def config_not_loaded(cluster: Cluster) -> Iterator[Finding | Gap]:
             yield from gaps_in(node.name, node.nats_config, node.server, node.log)
     # pods that get the file from one Kubernetes object share one finding
     yield from _merge_findings_of_shared_file(cluster, changed_file_findings)
+
+
+def _may_run_with_former_file(node: Node) -> bool:
+    """Tell whether a node keeps running, and is not known to have loaded its current nats.config.
+
+    A node that is down, or whose pod terminates, loads the file at its next start anyway.
+    """
+    if node.is_down or terminating(node) is not None:
+        return False
+    return effective.file_state(node) is not effective.FileState.LOADED
 
 
 def _merge_findings_of_shared_file(cluster: Cluster, findings: list[Finding]) -> Iterator[Finding]:

@@ -113,18 +113,40 @@ def _key_to_spread(
     changed_paths = {setting.path for setting in changed_settings}
     usual_paths = {setting.path for setting in usual_settings}
     # a list is copied as a whole, and so is a block that the other nodes lack
-    path = without_list_index(difference.path)
-    if added_path := first_lacking(path, usual_paths):
-        path = added_path
-        if file == "symphony.config" and _lacks_sibling_of(path, changed_paths, usual_paths):
-            return ""  # the node has a new key and lacks a usual key next to it, so the new key is a misspelling
-    copied_settings = [setting for setting in changed_settings if setting.path[: len(path)] == path]
+    key_path = without_list_index(difference.path)
+    added_path = first_lacking(key_path, usual_paths)
+    if _is_misspelt_addition(file, added_path, changed_paths, usual_paths):
+        return ""
+    copied_path = added_path or key_path
+    if _must_stay_on_node(copied_path, difference, changed_settings):
+        return ""
+    return ".".join(copied_path)
+
+
+def _is_misspelt_addition(
+    file: str, added_path: tuple[str, ...], changed_paths: set[tuple[str, ...]], usual_paths: set[tuple[str, ...]]
+) -> bool:
+    """Tell whether a key that only one node has in its symphony.config is a misspelling of a usual key.
+
+    It counts as a misspelling if the node also lacks a key that the other nodes have in the same block.
+    ``added_path`` is the path of the new key, and is empty if the node has added no key.
+    """
+    if not added_path or file != "symphony.config":
+        return False
+    return _lacks_sibling_of(added_path, changed_paths, usual_paths)
+
+
+def _must_stay_on_node(path: tuple[str, ...], difference: SettingDifference, settings: tuple[Setting, ...]) -> bool:
+    """Tell whether the key, list or block at ``path`` in a node's ``settings`` must not be copied to other nodes.
+
+    A value that is specific to one host is never copied. A whole list or block contains more than the one key of the
+    ``difference``, so it is not copied either if a secret would go along with it.
+    """
+    copied_settings = [setting for setting in settings if setting.path[: len(path)] == path]
     if _has_host_specific_key(copied_settings):
-        return ""
+        return True
     is_list_or_block = path != difference.path
-    if is_list_or_block and _has_secret_of_cluster(path, copied_settings):
-        return ""
-    return ".".join(path)
+    return is_list_or_block and _has_secret_of_cluster(path, copied_settings)
 
 
 def _has_host_specific_key(settings: list[Setting]) -> bool:

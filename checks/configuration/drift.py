@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Generator
 from itertools import chain
 
 from msgspec.structs import replace
@@ -14,6 +15,7 @@ from symphony_doctor.api import (
     Iterator,
     Kind,
     Mapping,
+    NatsConfig,
     Remedy,
     RequestEffect,
     Seen,
@@ -154,12 +156,35 @@ def nats_config_drift(cluster: Cluster) -> Iterator[Finding | Gap]:
     """
     # a node whose file is unknown, or whose pod terminates, yields a gap and is left out
     configs = yield from require_staying(cluster, lambda node: node.nats_config)
-    settings = {name: tuple(map(_comparable, config.value.settings)) for name, config in configs.items()}
-    # secrets are stored as keyed fingerprints, and are blanked out unless all nodes have used the same key
-    fingerprints = {name: config.value.fingerprints for name, config in configs.items()}
-    settings = yield from comparable_secrets(settings, fingerprints)
+    settings = yield from _settings_to_compare(configs)
+    yield from _compare_files(cluster, configs, settings)
 
-    # a value that the doctor cannot resolve is neither equal nor different
+    lacks_some_files = len(configs) < len(cluster.nodes)
+    if lacks_some_files:
+        # compare the remaining settings by what the running servers report
+        compared_paths = frozenset(setting.path for setting in chain.from_iterable(settings.values()))
+        yield from _running_drift(cluster, compared_paths)
+
+
+def _settings_to_compare(configs: Mapping[str, Seen[NatsConfig]]) -> Generator[Gap, None, Settings]:
+    """Return the settings of each node's nats.config in a form that can be compared between nodes.
+
+    The doctor stores a secret only as a fingerprint that is made with a key. Fingerprints that were made with
+    different keys cannot be compared, so the secrets are then blanked out, and gaps are yielded for them.
+    """
+    settings = {name: tuple(map(_comparable, config.value.settings)) for name, config in configs.items()}
+    fingerprints = {name: config.value.fingerprints for name, config in configs.items()}
+    return (yield from comparable_secrets(settings, fingerprints))
+
+
+def _compare_files(
+    cluster: Cluster, configs: Mapping[str, Seen[NatsConfig]], settings: Settings
+) -> Iterator[Finding | Gap]:
+    """Yield a finding for each of the ``settings`` in which the nodes' nats.config files differ.
+
+    A value that the doctor cannot resolve is neither equal to that of another node nor different, so a gap is yielded
+    for each node with such a value. A file that only spells out the server's default does not differ.
+    """
     unresolved = {}
     for name, config in configs.items():
         unresolved[name] = tuple(
@@ -172,12 +197,6 @@ def nats_config_drift(cluster: Cluster) -> Iterator[Finding | Gap]:
     for difference in differences(settings, ignore=_is_exempt_from_comparison, unknown=unresolved):
         if not _only_spells_out_default(difference):
             yield _file_difference_finding(cluster, "nats.config", difference, file_paths, settings)
-
-    lacks_some_files = len(configs) < len(cluster.nodes)
-    if lacks_some_files:
-        # compare the remaining settings by what the running servers report
-        compared_paths = frozenset(setting.path for setting in chain.from_iterable(settings.values()))
-        yield from _running_drift(cluster, compared_paths)
 
 
 def _only_spells_out_default(difference: SettingDifference) -> bool:

@@ -111,21 +111,37 @@ def port_clash(cluster: Cluster) -> Iterator[Finding | Gap]:
         yield _clash_finding(cluster, number, port_by_node, used_numbers)
 
 
+class _HostClues(Struct, frozen=True):
+    """The addresses that show on which host a node runs."""
+
+    node: Node
+    route_hosts: frozenset[str]
+    """The hosts in the other nodes' routes to this node."""
+    listen_hosts: frozenset[str]
+    """The addresses on which its nats.config lets it listen."""
+    sockets: frozenset[tuple[str, int]]
+    """The addresses and ports on which its running server listens."""
+
+    def suggests_same_host(self, other: _HostClues) -> bool:
+        """Tell whether two nodes are systemd units of one host, or have an address in common."""
+        if are_units_of_one_host(self.node, other.node):
+            return True
+        return bool(self.route_hosts & other.route_hosts or self.listen_hosts & other.listen_hosts)
+
+
 def _pairs_on_one_host(cluster: Cluster, configs: Mapping[str, NatsConfig]) -> Iterator[tuple[str, str]]:
     """Yield the names of each two nodes that share a host, judged by their routes, systemd units or addresses."""
     are_all_on_one_host = _all_on_one_host([_configured_routes(config) for config in configs.values()])
-    route_hosts = {name: _route_hosts(cluster, name) for name in configs}
-    listen_hosts = {name: _listen_hosts(config) for name, config in configs.items()}
-    sockets = {name: _sockets(cluster, name) for name in configs}
-    for first, second in combinations(configs, 2):
-        seem_to_share_host = (
-            are_all_on_one_host
-            or are_units_of_one_host(node_of(cluster, first), node_of(cluster, second))
-            or route_hosts[first] & route_hosts[second]
-            or listen_hosts[first] & listen_hosts[second]
+    clues = {
+        name: _HostClues(
+            node_of(cluster, name), _route_hosts(cluster, name), _listen_hosts(config), _sockets(cluster, name)
         )
+        for name, config in configs.items()
+    }
+    for first, second in combinations(configs, 2):
+        seem_to_share_host = are_all_on_one_host or clues[first].suggests_same_host(clues[second])
         # two running servers can only listen on the same address and port if they are on different hosts
-        listen_on_same_socket = sockets[first] & sockets[second]
+        listen_on_same_socket = clues[first].sockets & clues[second].sockets
         if seem_to_share_host and not listen_on_same_socket:
             yield first, second
 

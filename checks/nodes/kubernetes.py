@@ -149,34 +149,57 @@ def _has_exited_within(cluster: Cluster, pod: Pod, seconds: float) -> bool:
 def _title_and_remedy(node: Node, pod: Pod, *, is_out_of_memory: bool, is_corrected: bool) -> tuple[str, Remedy]:
     """Return the title and the remedy for the most specific reason why a container fails.
 
-    With ``is_corrected``, the files of the node were repaired after the container's last exit.
-
-    ``pod`` can also be a Docker container, which has no namespace. ``pod.waiting`` is the reason why its container does
-    not run, and is empty while it runs.
+    ``pod`` can also be a Docker container. With ``is_corrected``, the files of the node were repaired after the
+    container's last exit.
     """
     label = f"{_kind(pod).capitalize()} {pod.name}"
-    is_kubernetes = bool(pod.namespace)
     start = Start(node=node.name)
-    # the doctor stops a pod on purpose while it repairs its files
-    if is_kubernetes and pod.is_stopped:
+    if _is_stopped_for_repair(pod):
         remedy = Remedy("Start the pod", (start,), Risk.DISRUPTIVE, condition="no repair is still at work on it")
         return f"{label} is stopped for a repair", remedy
     if is_out_of_memory:
-        limit = f" of {pod.memory_limit}" if pod.memory_limit else ""
         remedy = Remedy("Raise the memory limit of the container", (describe_container(pod),))
-        return f"{label} was killed because it used more memory than its limit{limit}", remedy
-    if pod.waiting and pod.last_exit is None:
+        return f"{label} was killed because it used more memory than its limit{_of_memory_limit(pod)}", remedy
+    if _has_never_started(pod):
         remedy = Remedy("Find out why the container does not start", (describe_container(pod),))
-    elif pod.waiting == "exited" and not is_kubernetes and fatal_line(node) is None:
-        # Docker does not start it again by itself
+    elif _has_exited_in_docker_without_error(node, pod):
         remedy = Remedy(f"Start Symphony on {node.name} and check its log", (start, _show_log(pod)))
-    elif is_kubernetes and pod.waiting == "CrashLoopBackOff" and is_corrected:
-        # the kubelet waits up to five minutes before its next attempt
+    elif _is_in_crash_loop(pod) and is_corrected:
+        # the kubelet waits up to five minutes before its next attempt, although a start can succeed now
         remedy = Remedy(f"Start Symphony on {node.name}: its files have changed since it ended", (start,))
     else:
         remedy = Remedy("Find out why the container ended", (_show_log(pod), describe_container(pod)))
-    state = f"does not run: {pod.waiting}" if pod.waiting else f"restarted {pod.restarts} times"
-    return f"{label} {state}", remedy
+    return f"{label} {_describe_failure(pod)}", remedy
+
+
+def _is_stopped_for_repair(pod: Pod) -> bool:
+    """Tell whether the doctor has stopped a Kubernetes pod on purpose, which it does while it repairs its files."""
+    return bool(pod.namespace) and pod.is_stopped
+
+
+def _has_never_started(pod: Pod) -> bool:
+    """Tell whether a container waits for its start, and has no exit from an earlier run."""
+    return bool(pod.waiting) and pod.last_exit is None
+
+
+def _has_exited_in_docker_without_error(node: Node, pod: Pod) -> bool:
+    """Tell whether a Docker container has exited with no fatal line in its log. Docker does not start it again."""
+    return pod.waiting == "exited" and not pod.namespace and fatal_line(node) is None
+
+
+def _is_in_crash_loop(pod: Pod) -> bool:
+    """Tell whether Kubernetes delays the next start of a container because it has ended repeatedly."""
+    return bool(pod.namespace) and pod.waiting == "CrashLoopBackOff"
+
+
+def _of_memory_limit(pod: Pod) -> str:
+    """Return a text such as " of 512Mi" to follow the word "limit"; empty if the memory limit is unknown."""
+    return f" of {pod.memory_limit}" if pod.memory_limit else ""
+
+
+def _describe_failure(pod: Pod) -> str:
+    """Return the end of a title: why a container does not run or, if it runs, how often it has restarted."""
+    return f"does not run: {pod.waiting}" if pod.waiting else f"restarted {pod.restarts} times"
 
 
 def _restarting_finding(node: Node, seen: Seen[Pod], title: str, remedy: Remedy) -> Finding:
@@ -229,17 +252,15 @@ def pod_volume_not_persistent(cluster: Cluster) -> Iterator[Finding | Gap]:
     # for the other containers, find the volume that contains the store
     pods = yield from require(cluster, lambda node: node.pod)
     stores, gaps = known(cluster, lambda node: node.store)
-    # a store that is unreadable because it is on no volume is this check's fault itself, and not a gap
-    yield from (gap for gap in gaps if gap.missing.reason is not Reason.NOT_MOUNTED)
+    yield from filter(_is_unread_for_other_reason, gaps)
     for name, store in stores.items():
         if name not in pods:
             continue
         pod = pods[name].value
         path = store.value.real_path or store.value.path
-        mount = pod.mount(path)
-        if mount is not None and (mount.is_persistent or mount.deleted_claim):
-            continue  # the volume is persistent, or its claim was deleted, which check K8016 reports
-        actual = f"volume {mount.name} ({mount.kind})" if mount is not None else "the file system of the container"
+        if _is_or_was_persistent(pod, path):
+            continue
+        actual = _describe_volume(pod, path)
         yield node_finding(
             title=f"The JetStream store of {name} is not on a persistent volume",
             detail=f"If {_kind(pod)} {pod.name} is deleted, the node will lose all its data.",
@@ -250,6 +271,23 @@ def pod_volume_not_persistent(cluster: Cluster) -> Iterator[Finding | Gap]:
                 preconditions=("Do not delete the container before its streams have replicas on other nodes",),
             ),
         )
+
+
+def _is_unread_for_other_reason(gap: Gap) -> bool:
+    """Tell whether a store is unread for another reason than being on no volume, which is a fault and not a gap."""
+    return gap.missing.reason is not Reason.NOT_MOUNTED
+
+
+def _is_or_was_persistent(pod: Pod, path: str) -> bool:
+    """Tell whether a path is on a persistent volume, or on one whose claim was deleted, which another check reports."""
+    mount = pod.mount(path)
+    return mount is not None and bool(mount.is_persistent or mount.deleted_claim)
+
+
+def _describe_volume(pod: Pod, path: str) -> str:
+    """Return the name and kind of the volume that contains a path, or say that the container itself does."""
+    mount = pod.mount(path)
+    return f"volume {mount.name} ({mount.kind})" if mount is not None else "the file system of the container"
 
 
 def _unmounted_compose_stores(cluster: Cluster) -> Iterator[Finding]:

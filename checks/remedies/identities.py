@@ -259,7 +259,7 @@ def share_identity(cluster: Cluster, kept: tuple[str, ...], others: Iterable[str
     if unread_nodes:
         return _read_stores(cluster, unread_nodes)
     streams_to_save = _streams_to_save(cluster, kept, targets)
-    targets_losing_store = [name for name in targets if not keeps_store(cluster, source, node_of(cluster, name))]
+    targets_losing_store = _nodes_losing_store(cluster, source, targets)
     if not targets_losing_store and not isinstance(node_of(cluster, source).nats_config, Seen):
         # Every target keeps its store, so it has been a member of this cluster before. A smaller repair may then be
         # enough, but only the unread nats.config of the source can show that.
@@ -275,19 +275,33 @@ def share_identity(cluster: Cluster, kept: tuple[str, ...], others: Iterable[str
     commands += replicate_restored("Add the replicas", cluster, streams_to_save)
 
     order = ", one node at a time" if len(targets) > 1 and not must_copy_storage else ""
-    preconditions = []
-    if streams_to_save:
-        preconditions.append(f"Back up {plural(len(streams_to_save), 'stream')} of {listing(targets)}")
-    follow_ups = [ADAPT_COPY]
-    if must_copy_storage:
-        follow_ups.append(f"Copy the storage of {source}")
+
     return Remedy(
         f"Copy symphony.config and nats.config from {source} to {listing(targets)}{order}",
         tuple(commands),
         Risk.DISRUPTIVE,
-        preconditions=tuple(preconditions),
-        follow_ups=tuple(follow_ups),
+        preconditions=_backup_preconditions(len(streams_to_save), targets),
+        follow_ups=_follow_ups_of_copy(source, must_copy_storage=must_copy_storage),
     )
+
+
+def _nodes_losing_store(cluster: Cluster, source: str, targets: Iterable[str]) -> list[str]:
+    """Return the ``targets`` whose store is moved aside when they get the identity of the node ``source``."""
+    return [name for name in targets if not keeps_store(cluster, source, node_of(cluster, name))]
+
+
+def _backup_preconditions(stream_count: int, nodes: tuple[str, ...]) -> tuple[str, ...]:
+    """Return the precondition to back up the streams that only ``nodes`` have; nothing if there are none."""
+    if not stream_count:
+        return ()
+    return (f"Back up {plural(stream_count, 'stream')} of {listing(nodes)}",)
+
+
+def _follow_ups_of_copy(source: str, *, must_copy_storage: bool) -> tuple[str, ...]:
+    """Return the tasks that follow after the configuration files of ``source`` were copied to other nodes."""
+    if must_copy_storage:
+        return (ADAPT_COPY, f"Copy the storage of {source}")
+    return (ADAPT_COPY,)
 
 
 def _would_outvote_data(cluster: Cluster, emptied: Collection[str], kept: tuple[str, ...]) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Generator
 from itertools import chain
 
 from symphony_doctor.api import (
@@ -83,19 +84,37 @@ def external_host_name(cluster: Cluster) -> Iterator[Finding | Gap]:
         yield Gap(None, _NO_SINGLE_HOST_NAME)
         return
 
+    has_compared_certificates = yield from _compare_with_client_certificates(cluster, name)
+    has_compared_proxies = yield from _compare_with_proxies(cluster, name)
+    if not has_compared_certificates and not has_compared_proxies:
+        yield Gap(None, _NOTHING_TO_COMPARE)
+
+
+def _compare_with_client_certificates(cluster: Cluster, name: Located[str]) -> Generator[Finding | Gap, None, bool]:
+    """Yield a finding if the certificate of a client port is not valid for the external host name.
+
+    Also yield the gaps of unread certificates. Return whether any certificate was known, and so could be compared.
+    """
     yield from gaps_of(cluster, Kind.CERTIFICATES)
     # for each node with a known certificate on its client port: whether extensions accept it, and its evidence
     certificates = list(filter(None, (_judge_certificate(node, name.value) for node in cluster.nodes)))
     if refused_certificates := [entry for is_valid, entry in certificates if not is_valid]:
         yield _not_in_certificate(name, refused_certificates)
+    return bool(certificates)
 
+
+def _compare_with_proxies(cluster: Cluster, name: Located[str]) -> Generator[Finding | Gap, None, bool]:
+    """Yield a finding if the proxies or the public address serve other sites than the external host name.
+
+    Also yield the gaps of unread proxies. Return whether there was anything to compare: a proxy's listener for the
+    UI, or a certificate of the public address.
+    """
     yield from _gaps_of_proxy_sources(cluster)
     listeners = _ui_listeners(cluster)
     public_paths = _public_ui_paths(cluster)
     if sites_served_instead := _other_sites(name.value, listeners, public_paths):
         yield _not_in_proxy(name, sites_served_instead)
-    if not (certificates or listeners or _certificates_by_url(public_paths)):
-        yield Gap(None, _NOTHING_TO_COMPARE)
+    return bool(listeners or _certificates_by_url(public_paths))
 
 
 def _only_host_name(configs: Iterable[Seen[SymphonyConfig]]) -> Located[str] | None:

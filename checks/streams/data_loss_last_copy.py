@@ -110,30 +110,45 @@ class _RenamedServer(NamedTuple):
 
 
 def _unreachable_findings(cluster: Cluster, prediction: Prediction, restart_seconds: int) -> Iterator[Finding]:
-    """Yield a finding for each group of absent peers with the only copies of some streams.
+    """Yield a finding for each group of absent peers that have the only copies of some streams.
 
-    If those peers run under new names and no disk has the streams, they are already deleted. One last finding has
-    all such streams.
+    A peer is also absent if its server runs under a new name, because a peer's id is a hash of the server name. If
+    all peers of a group were renamed and no disk has their streams, those streams are already deleted. They are
+    reported together, in one last finding.
 
-    A node that went down less than ``restart_seconds`` ago is expected to return.
+    A node that went down less than ``restart_seconds`` ago is expected to return, and does not count as absent.
     """
     streams_by_replica_nodes = _unreachable_streams(cluster, prediction, restart_seconds)
     renamed_by_peer_name = _renamed_servers(cluster, prediction)
     on_any_disk = held_by(cluster, *(node.name for node in cluster.nodes))
     deleted: list[StreamKey] = []
     for replica_nodes, streams in sorted(streams_by_replica_nodes.items()):
-        are_all_renamed = all(name in renamed_by_peer_name for name in replica_nodes)
+        are_all_renamed = set(replica_nodes).issubset(renamed_by_peer_name)
         if are_all_renamed and on_any_disk.isdisjoint(streams):
             deleted += streams
-        # a disk still has one of these streams. Its server can serve the stream again once it has its former name
-        elif are_all_renamed and not unread(cluster, Kind.STORE):
-            servers = [renamed_by_peer_name[name] for name in replica_nodes]
-            yield _former_name_finding(replica_nodes, tuple(sorted(streams)), sorted(servers))
         else:
-            yield _only_copy_finding(cluster, replica_nodes, tuple(sorted(streams)), renamed_by_peer_name)
+            yield _absent_peers_finding(cluster, replica_nodes, tuple(sorted(streams)), renamed_by_peer_name)
     if deleted:
         former_names = {server.node: server.former_name for server in renamed_by_peer_name.values()}
         yield _deleted_by_renaming_finding(cluster, former_names, tuple(sorted(deleted)))
+
+
+def _absent_peers_finding(
+    cluster: Cluster,
+    replica_nodes: tuple[str, ...],
+    streams: tuple[StreamKey, ...],
+    renamed_by_peer_name: Mapping[str, _RenamedServer],
+) -> Finding:
+    """Return the finding on streams that may still exist, but only on the absent peers ``replica_nodes``.
+
+    If all these peers run under new names, their servers can serve the streams again once they have their former
+    names. That advice is given only if all stores were read.
+    """
+    are_all_renamed = set(replica_nodes).issubset(renamed_by_peer_name)
+    if are_all_renamed and not unread(cluster, Kind.STORE):
+        servers = [renamed_by_peer_name[name] for name in replica_nodes]
+        return _former_name_finding(replica_nodes, streams, sorted(servers))
+    return _only_copy_finding(cluster, replica_nodes, streams, renamed_by_peer_name)
 
 
 def _only_copy_finding(
@@ -362,12 +377,7 @@ def _unreachable_streams(
     return, such as a node that went down less than ``restart_seconds`` ago.
     """
     down_name_by_peer = {prediction.peer(node.name): node.name for node in cluster.nodes if node.is_down}
-    returning_peers = {
-        peer
-        for peer, name in down_name_by_peer.items()
-        if _is_expected_back(cluster, prediction, name, restart_seconds)
-    }
-    lost_peers = (down_name_by_peer.keys() | _removed_peers(cluster, prediction)) - returning_peers
+    lost_peers = _lost_peers(cluster, prediction, down_name_by_peer, restart_seconds)
     # the streams of a node that is about to be renamed have a separate finding
     streams_of_renamed = set(chain.from_iterable(prediction.renamed.values()))
 
@@ -378,6 +388,22 @@ def _unreachable_streams(
             replica_nodes = tuple(sorted(down_name_by_peer.get(peer) or prediction.peer_name(peer) for peer in peers))
             streams_by_replica_nodes.setdefault(replica_nodes, []).append(key)
     return streams_by_replica_nodes
+
+
+def _lost_peers(
+    cluster: Cluster, prediction: Prediction, down_name_by_peer: Mapping[str, str], restart_seconds: int
+) -> set[str]:
+    """Return the ids of the peers that were removed from the configuration, or are down and not expected back.
+
+    ``down_name_by_peer`` has the names of the nodes that are down, by peer id. A node is expected back if, for
+    example, it went down less than ``restart_seconds`` ago.
+    """
+    returning_peers = {
+        peer
+        for peer, name in down_name_by_peer.items()
+        if _is_expected_back(cluster, prediction, name, restart_seconds)
+    }
+    return (down_name_by_peer.keys() | _removed_peers(cluster, prediction)) - returning_peers
 
 
 def _is_expected_back(cluster: Cluster, prediction: Prediction, name: str, restart_seconds: int) -> bool:

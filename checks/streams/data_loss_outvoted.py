@@ -348,12 +348,9 @@ def _mixed_restore_finding(
     newest_node = max(newer_copies, key=lambda name: (len(newer_copies[name]), name))
     others = tuple(name for name in sorted(stores) if name != newest_node)
     streams = sorted(newer_copies[newest_node])
-    # in a cluster of five nodes, two nodes can have the same newer streams and still be a minority
-    newest_nodes = [name for name, copies in sorted(newer_copies.items()) if not copies.keys().isdisjoint(streams)]
+    newest_nodes = _nodes_with_newer_copy(streams, newer_copies)
     outvoting = [name for name in others if name not in newest_nodes]
-    evidence: list[EvidenceEntry] = []
-    for key in streams[:MAX_EVIDENCE]:
-        evidence += newer_copies[newest_node][key].evidence
+    evidence = _evidence_of_first(streams, newer_copies[newest_node])
     if can_replace_others(cluster, newest_node):
         remedy = copy_storage(cluster, newest_node, others)
     else:
@@ -369,6 +366,24 @@ def _mixed_restore_finding(
         # the claim states the same in a structured form, which can be tested against the cluster
         claims=(claim_on(ClaimKind.ONLY_COPY, streams, newest_nodes),),
     )
+
+
+def _nodes_with_newer_copy(
+    streams: list[StreamKey], newer_copies: Mapping[str, Mapping[StreamKey, _NewerCopy]]
+) -> list[str]:
+    """Return the sorted names of the nodes that have a newer replica than the majority for any of the ``streams``.
+
+    There can be several: in a cluster of five nodes, two nodes can have the newer data and still be a minority.
+    """
+    return [name for name, copies in sorted(newer_copies.items()) if not copies.keys().isdisjoint(streams)]
+
+
+def _evidence_of_first(streams: list[StreamKey], copies: Mapping[StreamKey, _NewerCopy]) -> list[EvidenceEntry]:
+    """Return the evidence that a node's replicas are newer, for at most ``MAX_EVIDENCE`` of the ``streams``."""
+    evidence: list[EvidenceEntry] = []
+    for key in streams[:MAX_EVIDENCE]:
+        evidence += copies[key].evidence
+    return evidence
 
 
 class _NewerCopy(NamedTuple):

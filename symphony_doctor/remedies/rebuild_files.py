@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.container_files import describe_keys, origin_of
@@ -11,7 +11,7 @@ from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.keys import system_account
 from symphony_doctor.model.rebuild import RebuildPart
 from symphony_doctor.model.shared_host import are_units_of_one_host, last_ports
-from symphony_doctor.model.steps import BackupLocation, DeriveConfiguration, MoveTorn
+from symphony_doctor.model.steps import BackupLocation, DamagedFile, DeriveConfiguration, MoveTorn
 from symphony_doctor.model.words import first_few, plural
 from symphony_doctor.safety.file_damage import NATS, damage_of
 from symphony_doctor.safety.next_start import cannot_start
@@ -35,25 +35,47 @@ def file_repair(cluster: Cluster, node: Node) -> RebuildPart:
     ``refusal``.
     """
     damage = damage_of(cluster, node)
-    damaged_files = tuple(damaged.file for damaged in damage)
-    derives_nats_config = NATS in damaged_files
     # ``tls.sources`` has the settings whose TLS files can be repaired, and ``tls.instruction`` any task for a person
     tls = tls_repair_of(cluster, node)
-    # a derived nats.config may name other TLS files, which the plan then examines
-    if tls.instruction and not derives_nats_config:
+    # a derived nats.config may name other TLS files, so the task for the present files does not apply then
+    if tls.instruction and not _includes_nats_config(damage):
         return RebuildPart(refusal=tls.instruction)
     if not damage and not tls.sources:
         return RebuildPart()
 
-    tls_files = tls_nodes(cluster)[node.name].files.by_setting if tls.sources else {}
-    tls_paths = [tls_files[setting].path for setting in tls.sources]
-    if refusal := _why_files_must_stay(cluster, node, [*damaged_files, *tls_paths]):
+    files_to_replace = [damaged.file for damaged in damage] + _tls_paths(cluster, node, tls.sources)
+    if refusal := _why_files_must_stay(cluster, node, files_to_replace):
         return RebuildPart(refusal=refusal)
+    return _derive_from_peers(cluster, node, damage, repairs_tls_files=bool(tls.sources))
+
+
+def _includes_nats_config(damage: Sequence[DamagedFile]) -> bool:
+    """Tell whether nats.config is among the damaged files, and so is derived anew."""
+    return any(damaged.file == NATS for damaged in damage)
+
+
+def _tls_paths(cluster: Cluster, node: Node, settings: Collection[str]) -> list[str]:
+    """Return the paths of the files that some settings in the tls block of a node name."""
+    if not settings:
+        return []
+    tls_files = tls_nodes(cluster)[node.name].files.by_setting
+    return [tls_files[setting].path for setting in settings]
+
+
+def _derive_from_peers(
+    cluster: Cluster, node: Node, damage: tuple[DamagedFile, ...], *, repairs_tls_files: bool
+) -> RebuildPart:
+    """Return the part of a rebuild that writes a node's files from those of its peers, or only a refusal.
+
+    It is refused if the peers do not show the node's server name and address. It is also refused if the node would
+    still not start, because its nats.config prevents the start and neither that file nor a TLS file is repaired.
+    """
     server_name = own_name(cluster, node)
     routes = route_plan(cluster, node)
     if server_name is None or routes is None:
         return RebuildPart(refusal=f"the peers of {node.name} do not show its server name and its address")
-    would_still_not_start = not derives_nats_config and cannot_start(node) and not tls.sources
+    derives_nats_config = _includes_nats_config(damage)
+    would_still_not_start = not derives_nats_config and cannot_start(node) and not repairs_tls_files
     if would_still_not_start:
         return RebuildPart(refusal=f"{node.name} cannot start with its {NATS}, and its peers do not show the right one")
 
@@ -63,7 +85,7 @@ def file_repair(cluster: Cluster, node: Node) -> RebuildPart:
         address=routes.own,
         routes=routes.others,
         store=known_store(node) if derives_nats_config else "",
-        tls_peers=tuple((peer.name, peer.host) for peer in tls_nodes(cluster).values() if peer.name != node.name),
+        tls_peers=_names_and_hosts_of_tls_peers(cluster, node),
         user=_user(node),
         # another node runs on the same host; the node then keeps the client and WebSocket ports that its log shows
         has_neighbour=any(are_units_of_one_host(node, other) for other in cluster.nodes),
@@ -72,6 +94,11 @@ def file_repair(cluster: Cluster, node: Node) -> RebuildPart:
     )
     # streams that the node has created again while it ran without routes must be moved aside before it rejoins
     return _with_diverged_streams(cluster, node, derive)
+
+
+def _names_and_hosts_of_tls_peers(cluster: Cluster, node: Node) -> tuple[tuple[str, str], ...]:
+    """Return the name and the host of each other node whose TLS files are known."""
+    return tuple((peer.name, peer.host) for peer in tls_nodes(cluster).values() if peer.name != node.name)
 
 
 def _why_files_must_stay(cluster: Cluster, node: Node, paths: Sequence[str]) -> str:

@@ -481,18 +481,9 @@ def _compare_consumers(
     for recorded in stream.consumers:
         copy_by_server = later_by_consumer.get(recorded.name, {})
         consumer_label = _describe_consumer(stream, recorded)
-        if not copy_by_server:
-            may_be_deleted = allows_deletion or recorded.config.get("inactive_threshold")
-            if not may_be_deleted:
-                yield LedgerDifference(
-                    DifferenceKind.MISSING, stream.name, f"{consumer_label} is missing", consumer=recorded.name
-                )
-            continue
         leader_copy = _consumer_leader(copy_by_server)
         if leader_copy is None:
-            yield LedgerDifference(
-                DifferenceKind.UNKNOWN, stream.name, f"{consumer_label} has no leader", consumer=recorded.name
-            )
+            yield from _missing_or_leaderless(stream, recorded, copy_by_server, allows_deletion=allows_deletion)
             continue
         if allows_deletion and _is_recreated(recorded, leader_copy):
             continue
@@ -509,6 +500,24 @@ def _compare_consumers(
             yield from _compare_position(
                 stream, recorded, earlier_leader_copy, copy_by_server.get(server), server, is_leader=server == leader
             )
+
+
+def _missing_or_leaderless(
+    stream: StreamCopy, recorded: ConsumerCopy, copy_by_server: Mapping[str, ConsumerCopy], *, allows_deletion: bool
+) -> Iterator[LedgerDifference]:
+    """Yield the difference for a recorded consumer that no server leads after a change.
+
+    If some server still has a copy, the consumer has no leader, and its state is unknown. Otherwise it is missing.
+    That is not reported if clients may have deleted it (``allows_deletion``), or if it has an inactive threshold,
+    after which it expires.
+    """
+    label = _describe_consumer(stream, recorded)
+    if copy_by_server:
+        yield LedgerDifference(DifferenceKind.UNKNOWN, stream.name, f"{label} has no leader", consumer=recorded.name)
+        return
+    may_be_deleted = allows_deletion or recorded.config.get("inactive_threshold")
+    if not may_be_deleted:
+        yield LedgerDifference(DifferenceKind.MISSING, stream.name, f"{label} is missing", consumer=recorded.name)
 
 
 def _consumer_leader(copies: Mapping[str, ConsumerCopy]) -> ConsumerCopy | None:

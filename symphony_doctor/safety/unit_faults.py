@@ -405,10 +405,8 @@ def _written_value(config: NatsConfig | None, key: str) -> str:
     """Return the value in nats.config of a setting that an option can replace; empty if it is not set or unknown."""
     if config is None:
         return ""
-    if key == "port":
-        return str(config.client.port) if config.client else ""
-    if key == "host":
-        return (config.client.host or "") if config.client else ""
+    if key in {"host", "port"}:
+        return _written_client_address(config, key)
     located = {
         "server_name": config.server_name,
         "cluster.name": config.cluster.name if config.cluster else None,
@@ -416,6 +414,15 @@ def _written_value(config: NatsConfig | None, key: str) -> str:
         "resolver.dir": config.resolver.directory if config.resolver else None,
     }.get(key)
     return located.value if located else ""
+
+
+def _written_client_address(config: NatsConfig, key: str) -> str:
+    """Return the "host" or the "port" on which nats.config lets clients connect; empty if it is not set."""
+    if not config.client:
+        return ""
+    if key == "port":
+        return str(config.client.port)
+    return config.client.host or ""
 
 
 def _has_relative_data(config: NatsConfig | None) -> bool:

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from symphony_doctor.formats.backup_manifest import MANIFEST, BackupManifest, SavedStream
 from symphony_doctor.model.backups import Backups, BackupSummary, StreamBackup
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
-from symphony_doctor.sources.backups import all_folders, describe, has_lost_messages_since
+from symphony_doctor.sources.backups import ListedBackup, all_folders, describe, has_lost_messages_since
 from symphony_doctor.sources.deadline import Deadline, run_in_thread
 from symphony_doctor.sources.files.reading import read_failure
 from symphony_doctor.sources.observation import BackupDirectory
@@ -64,9 +64,7 @@ def _read_folders(folders: Iterable[Path], where: str, deadline: Deadline) -> Ev
     unusable = list[BackupSummary]()
     best_by_stream: dict[tuple[str, str], _StreamInBackup] = {}
     for folder in folders:
-        # the name of a backup's folder has a suffix until the backup is finished
-        has_incomplete_suffix = bool(folder.suffix)
-        may_be_first_complete = not complete and not has_incomplete_suffix
+        may_be_first_complete = not complete and not _is_unfinished(folder)
         if not may_be_first_complete and deadline.remaining < deadline.seconds / 2:
             continue
         listed = describe(folder)
@@ -74,19 +72,31 @@ def _read_folders(folders: Iterable[Path], where: str, deadline: Deadline) -> Ev
         if listed.backup is None:
             if may_be_first_complete and _is_denied(folder):
                 return Missing.of(Reason.PERMISSION_DENIED, str(folder))
-            # an unfinished backup is not damaged for lacking its manifest
-            damage = None if has_incomplete_suffix else Missing.of(Reason.INVALID, str(folder), listed.reason)
-            unusable.append(BackupSummary(str(folder), listed.started_at.timestamp(), damage=damage))
+            unusable.append(_summarize_without_manifest(folder, listed))
             continue
         manifest = listed.backup.manifest
-        if manifest.is_whole:
-            complete.append(_summarize(folder, manifest))
-        else:
-            unusable.append(_summarize(folder, manifest))
+        summaries = complete if manifest.is_whole else unusable
+        summaries.append(_summarize(folder, manifest))
         # even a backup that is not whole can have the best copy of some stream
         _update_best_backups(best_by_stream, folder, manifest)
-    streams = tuple(best_by_stream[key].backup for key in sorted(best_by_stream))
+    streams = _sorted_backups(best_by_stream)
     return Seen(Backups(where, complete=tuple(complete), unusable=tuple(unusable), streams=streams), where)
+
+
+def _is_unfinished(folder: Path) -> bool:
+    """Tell whether a backup was never finished: until it is, the name of its folder has a suffix."""
+    return bool(folder.suffix)
+
+
+def _summarize_without_manifest(folder: Path, listed: ListedBackup) -> BackupSummary:
+    """Return the summary of a folder without a readable manifest. That is damage only if the backup was finished."""
+    damage = None if _is_unfinished(folder) else Missing.of(Reason.INVALID, str(folder), listed.reason)
+    return BackupSummary(str(folder), listed.started_at.timestamp(), damage=damage)
+
+
+def _sorted_backups(best_by_stream: dict[tuple[str, str], _StreamInBackup]) -> tuple[StreamBackup, ...]:
+    """Return the best backup of each stream, sorted by account and stream name."""
+    return tuple(best_by_stream[key].backup for key in sorted(best_by_stream))
 
 
 def _summarize(folder: Path, manifest: BackupManifest) -> BackupSummary:

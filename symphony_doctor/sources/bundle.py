@@ -120,21 +120,30 @@ def merge_bundles(bundles: Iterable[Bundle]) -> Snapshot:
     shared = _shared_directories(snapshots)
     observations: list[Observation] = []
     for bundle in bundles:
-        observations += (_with_unique_directory(seen, bundle.path, shared) for seen in bundle.snapshot.observations)
+        observations += _with_unique_directories(bundle.snapshot.observations, bundle.path, shared)
 
     newest = max(bundles, key=lambda bundle: bundle.snapshot.observed_at)
     earlier = newest.snapshot.earlier
     if earlier is not None:
-        earlier_answers = tuple(_with_unique_directory(seen, newest.path, shared) for seen in earlier.observations)
-        earlier = replace(earlier, observations=earlier_answers)
+        earlier = replace(earlier, observations=_with_unique_directories(earlier.observations, newest.path, shared))
     return Snapshot(
         observed_at=newest.snapshot.observed_at,
         network=any(snapshot.network for snapshot in snapshots),
-        credentials=any(snapshot.network and snapshot.credentials for snapshot in snapshots),
+        credentials=any(map(_has_queried_with_credentials, snapshots)),
         files=any(snapshot.files for snapshot in snapshots),
         observations=tuple(observations),
         earlier=earlier,
     )
+
+
+def _has_queried_with_credentials(snapshot: Snapshot) -> bool:
+    """Tell whether a run had credentials and used the network, so that its queries reached every server."""
+    return snapshot.network and snapshot.credentials
+
+
+def _with_unique_directories(observations: Iterable[_Observed], path: Path, shared: set[str]) -> tuple[_Observed, ...]:
+    """Return the observations of the bundle at ``path``, with that path before each of the ``shared`` directories."""
+    return tuple(_with_unique_directory(observation, path, shared) for observation in observations)
 
 
 def _shared_directories(snapshots: Iterable[Snapshot]) -> set[str]:

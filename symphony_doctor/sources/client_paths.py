@@ -185,19 +185,17 @@ class ClientPathTester:
         A failure is recorded in the result, and not raised. For HTTP, any status other than 200 is a failure.
         """
         path = _new_path(target)
-        failure = None
         try:
             await channel.open(deadline, self._connect_within(target))
         except PathError as error:
             path = replace(path, wants_certificate=wants_certificate(error.__cause__))
-            failure = error.missing
-        response = channel.response
-        is_http_connected = failure is None and path.protocol is Protocol.HTTP
-        if is_http_connected and response is not None and response.status != _OK:
-            failure = Missing.of(Reason.UNEXPECTED_RESPONSE, path.url, f"HTTP {response.status}")
+            failure: Missing | None = error.missing
+        else:
+            failure = _http_failure(path, channel)
         if channel.chain:
             path = replace(path, certificate=presented.parse_certificate(channel.chain, target.endpoint.authority))
-        greeting = greeting_of(channel.info, tls_first=channel.is_tls_first) if channel.info else None
+        path = self._with_greeting(path, channel)
+        response = channel.response
         return replace(
             path,
             stage=channel.stage,
@@ -206,9 +204,18 @@ class ClientPathTester:
             status=response.status if response else None,
             # a NATS server sets this header; a proxy's own response lacks it
             is_from_server=response is not None and "sec-websocket-version" in response.headers,
+        )
+
+    def _with_greeting(self, path: ClientPath, channel: Channel) -> ClientPath:
+        """Return the path with the INFO that a NATS server has sent on the channel, if one has.
+
+        The INFO also shows whether the server offers TLS, and whether it is foreign: not a node of this cluster.
+        """
+        greeting = greeting_of(channel.info, tls_first=channel.is_tls_first) if channel.info else None
+        return replace(
+            path,
             greeting=greeting,
             offers_tls=channel.info is not None and channel.info.tls_available,
-            # the server is not a node of this cluster
             is_foreign=greeting is not None and self._is_foreign(greeting),
         )
 
@@ -332,6 +339,14 @@ def _new_path(target: ClientTarget) -> ClientPath:
         file=target.file,
         origin=target.page.origin if target.page else "",
     )
+
+
+def _http_failure(path: ClientPath, channel: Channel) -> Missing | None:
+    """Return the failure of an HTTP path whose open channel got another status than 200; otherwise ``None``."""
+    response = channel.response
+    if path.protocol is Protocol.HTTP and response is not None and response.status != _OK:
+        return Missing.of(Reason.UNEXPECTED_RESPONSE, path.url, f"HTTP {response.status}")
+    return None
 
 
 def _is_blocked(target: ClientTarget) -> bool:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from functools import cache
+from functools import cache, partial
 
 from msgspec.structs import replace
 
@@ -119,14 +119,13 @@ def _node(index: int, names: list[str], streams: list[StreamState]) -> Node:
     ui_port = _ui_port(index)
     operator = token("operator", OPERATOR, OPERATOR)
     accounts = [token("account", key, OPERATOR) for key in (SYSTEM, SYMPHONY, USER)]
-    preloaded_accounts = [account for account in accounts if account.subject != USER]
-    preload = tuple(Preloaded(account.subject, account, f"{path}/nats.config:20:3") for account in preloaded_accounts)
-    node_streams = [stream for stream in streams if _has_replica(name, stream)]
-    file_streams = [stream for stream in node_streams if stream.config.is_file]
-    routes = tuple(_configured_route(path, peer) for peer in peers)
+    account_keys = frozenset(account.subject for account in accounts)
+    preload = _preload(path, accounts)
+    node_streams = list(filter(partial(_has_replica, name), streams))
+    routes = tuple(map(partial(_configured_route, path), peers))
     config = nats_config(name, path, operator, preload, [route.address for route in routes])
     greeting = _greeting(name, is_clustered=bool(peers))
-    meta_peers = tuple(MetaPeer("P", peer) for peer in peers)
+
     return Node(
         name=name,
         known_from=("files", "nats"),
@@ -134,16 +133,9 @@ def _node(index: int, names: list[str], streams: list[StreamState]) -> Node:
         # from its files
         symphony_config=Seen(_symphony_config(path, operator, ui_port), f"{path}/symphony.config"),
         nats_config=Seen(config, f"{path}/nats.config"),
-        account_files=Seen(
-            tuple(AccountFile(f"{account.subject}.jwt", 700, account) for account in accounts), f"{path}/accounts"
-        ),
-        stream_directories=Seen(
-            tuple(StreamDirectory(stream.account, stream.config.name, stream.config, None) for stream in file_streams),
-            store_path,
-        ),
-        stored_copies=Seen(
-            StoredCopies(tuple(StoredCopy(stream.account, stream.config.name) for stream in file_streams)), store_path
-        ),
+        account_files=Seen(_account_files(accounts), f"{path}/accounts"),
+        stream_directories=Seen(_stream_directories(node_streams), store_path),
+        stored_copies=Seen(_stored_copies(node_streams), store_path),
         store=Seen(Store(store_path, (SYSTEM, SYMPHONY, USER), Disk(2**40, 2**39)), store_path),
         log=Seen((log(name),), f"{path}/nats.log"),
         # from its host
@@ -155,12 +147,12 @@ def _node(index: int, names: list[str], streams: list[StreamState]) -> Node:
         ui=Seen(_ui(name, ui_port, greeting), f"{name}:{ui_port}"),
         greeting=greeting,
         server=Seen(server(name, operator, clustered=bool(peers)), "VARZ"),
-        routes=Seen(tuple(Route(peer, f"N{peer}", 4, (SYSTEM,), configured=True) for peer in peers), "ROUTEZ"),
+        routes=Seen(_open_routes(peers), "ROUTEZ"),
         jetstream=Seen(_jetstream(store_path, node_streams, peers, meta_leader=names[0]), "JSZ"),
-        meta_group=Seen(MetaGroup("LEADER", len(names), len(names) // 2 + 1, "P1", meta_peers), "RAFTZ"),
+        meta_group=Seen(_meta_group(len(names), peers), "RAFTZ"),
         health=Seen(Health(ok=True, problems=()), "HEALTHZ"),
         lost_clients=Seen((), "CONNZ"),
-        resolver_accounts=Seen(frozenset(account.subject for account in accounts), "CLAIMS.LIST"),
+        resolver_accounts=Seen(account_keys, "CLAIMS.LIST"),
         # merged from these sources
         running=Seen(Running(up=True, how="its server responds"), "VARZ"),
         server_name=Seen(name, "VARZ"),
@@ -170,17 +162,53 @@ def _node(index: int, names: list[str], streams: list[StreamState]) -> Node:
         preload=Seen(preload, f"{path}/nats.config"),
         jetstream_enabled=Seen(value=True, where="JSZ"),
         configured_routes=Seen(routes, f"{path}/nats.config"),
-        accounts=Seen(frozenset(account.subject for account in accounts), f"{path}/accounts"),
-        account_claims=Seen(
-            tuple(Account(account.subject, account.name, account, f"{path}/accounts") for account in accounts),
-            f"{path}/accounts",
-        ),
+        accounts=Seen(account_keys, f"{path}/accounts"),
+        account_claims=Seen(_account_claims(path, accounts), f"{path}/accounts"),
         streams=Seen(tuple(HeldStream(stream.account, stream.config, stream) for stream in node_streams), "JSZ"),
         listeners=Seen(_listeners(name, path, ui_port), f"{path}/nats.config"),
         version=Seen("2.15.1", "VARZ"),
         route_tls=Seen(value=False, where="VARZ") if peers else Missing.of(Reason.NOT_CLUSTERED, "VARZ"),
         certificates=Seen((), ""),
     )
+
+
+def _preload(path: str, accounts: list[Token]) -> tuple[Preloaded, ...]:
+    """Return the resolver_preload of the nats.config in ``path``, which has all accounts but that of the user."""
+    preloaded_accounts = [account for account in accounts if account.subject != USER]
+    return tuple(Preloaded(account.subject, account, f"{path}/nats.config:20:3") for account in preloaded_accounts)
+
+
+def _account_files(accounts: list[Token]) -> tuple[AccountFile, ...]:
+    """Return the resolver's JWT file of each account."""
+    return tuple(AccountFile(f"{account.subject}.jwt", 700, account) for account in accounts)
+
+
+def _account_claims(path: str, accounts: list[Token]) -> tuple[Account, ...]:
+    """Return the accounts as read from the resolver's directory of the node in ``path``."""
+    return tuple(Account(account.subject, account.name, account, f"{path}/accounts") for account in accounts)
+
+
+def _stream_directories(streams: list[StreamState]) -> tuple[StreamDirectory, ...]:
+    """Return a directory in the store for each file stream."""
+    file_streams = [stream for stream in streams if stream.config.is_file]
+    return tuple(StreamDirectory(stream.account, stream.config.name, stream.config, None) for stream in file_streams)
+
+
+def _stored_copies(streams: list[StreamState]) -> StoredCopies:
+    """Return an undamaged replica on disk for each file stream."""
+    file_streams = [stream for stream in streams if stream.config.is_file]
+    return StoredCopies(tuple(StoredCopy(stream.account, stream.config.name) for stream in file_streams))
+
+
+def _open_routes(peers: list[str]) -> tuple[Route, ...]:
+    """Return the routes that a server reports when it is connected to all its peers."""
+    return tuple(Route(peer, f"N{peer}", 4, (SYSTEM,), configured=True) for peer in peers)
+
+
+def _meta_group(size: int, peers: list[str]) -> MetaGroup:
+    """Return a server's state in a working meta group of ``size`` servers, whose quorum is a majority of them."""
+    meta_peers = tuple(MetaPeer("P", peer) for peer in peers)
+    return MetaGroup("LEADER", size, size // 2 + 1, "P1", meta_peers)
 
 
 def _has_replica(name: str, stream: StreamState) -> bool:

@@ -43,29 +43,55 @@ def with_next_command(report: Report, cluster: Cluster, request: Request) -> Rep
     gap_reasons = _reasons_on_live_nodes(gaps, cluster) if request.network else set[Reason | None]()
     lacks_credentials = Reason.NO_CREDENTIALS in gap_reasons
 
-    read_command: tuple[str, ...] = ()
-    # more files of nodes cannot help if the first repair is a change in Kubernetes
-    if not _begins_with_kubernetes_change(report):
-        read_command = _command_to_read_nodes(gaps, cluster, request)
-    # Pods with only their monitoring port open can be diagnosed, but most repairs need the system account. So the
-    # report keeps this command for them too, although it is not their next command.
-    key_command: tuple[str, ...] = ()
-    if lacks_credentials or _are_pods_without_system_login(cluster, request):
-        key_command = _command_to_add_key(report, cluster, request)
-    command = (
-        read_command
-        or _command_with_longer_timeout(gaps, cluster, request)
-        or _command_to_log_in(report, gap_reasons, cluster, request)
-        or (key_command if lacks_credentials else ())
-    )
+    read_command = _useful_read_command(report, gaps, cluster, request)
+    key_command = _useful_key_command(report, cluster, request, lacks_credentials=lacks_credentials)
+    command = read_command or _command_to_reach_servers(report, gaps, gap_reasons, cluster, request)
+    if not command and lacks_credentials:
+        command = key_command
     report = replace(report, next_command=command, next_reads_nodes=bool(read_command))
-    if request.verification is not None or not request.network:
+    if not _is_online_diagnosis(request):
         return report
 
     # ``reading_repair`` is the `fix` command that reads the same further nodes as ``read_command``
     lacks_access = lacks_credentials or _lacks_node_files(report, cluster)
     reading_repair = _as_repair(read_command, request)
     return replace(report, lacks_access=lacks_access, credentials_command=key_command, reading_repair=reading_repair)
+
+
+def _is_online_diagnosis(request: Request) -> bool:
+    """Tell whether a run queries the network, and is not a `verify`."""
+    return request.verification is None and request.network
+
+
+def _useful_read_command(report: Report, gaps: Collection[Gap], cluster: Cluster, request: Request) -> tuple[str, ...]:
+    """Return the command that reads more files of nodes; empty if there is none, or if more files cannot help.
+
+    They cannot help if the first repair is a change in Kubernetes.
+    """
+    if _begins_with_kubernetes_change(report):
+        return ()
+    return _command_to_read_nodes(gaps, cluster, request)
+
+
+def _useful_key_command(
+    report: Report, cluster: Cluster, request: Request, *, lacks_credentials: bool
+) -> tuple[str, ...]:
+    """Return the command that adds a signing key to the system account; empty if no such key is needed.
+
+    The key is needed if checks lacked credentials. It is also needed for pods with only their monitoring port open:
+    these can be diagnosed without the system account, but most repairs need it.
+    """
+    if lacks_credentials or _are_pods_without_system_login(cluster, request):
+        return _command_to_add_key(report, cluster, request)
+    return ()
+
+
+def _command_to_reach_servers(
+    report: Report, gaps: list[Gap], gap_reasons: set[Reason | None], cluster: Cluster, request: Request
+) -> tuple[str, ...]:
+    """Return this call's command with a longer timeout or, failing that, another login; empty if neither helps."""
+    with_longer_timeout = _command_with_longer_timeout(gaps, cluster, request)
+    return with_longer_timeout or _command_to_log_in(report, gap_reasons, cluster, request)
 
 
 def _reasons_on_live_nodes(gaps: Collection[Gap], cluster: Cluster) -> set[Reason | None]:
@@ -141,18 +167,31 @@ def _command_to_read_nodes(gaps: Collection[Gap], cluster: Cluster, request: Req
     """
     command = _same_command(request)
     reasons = {gap.missing.reason for gap in gaps}
-    has_sudo = "--sudo" in command
-
-    if Reason.PERMISSION_DENIED in reasons and os.geteuid() != 0 and not has_sudo:
+    if _needs_local_sudo(reasons, command):
         return _with_local_sudo(command, request)
-    if request.debug_image is None and any(_has_unread_volumes(node) for node in cluster.nodes):
+    if _needs_debug_pods(cluster, request):
         return (*command, "--debug-pods")
-    has_ssh_node = "--ssh" in command or any(isinstance(node.host, SshHost) for node in request.directories)
-    if has_ssh_node and Reason.REMOTE_PERMISSION_DENIED in reasons and not has_sudo:
+    if _needs_remote_sudo(reasons, command, request):
         return (*command, "--sudo")
     if _needs_ssh(gaps, cluster, request):
         return (*command, *ssh_options(command))
     return ()
+
+
+def _needs_local_sudo(reasons: Collection[Reason | None], command: tuple[str, ...]) -> bool:
+    """Tell whether a read on this host was denied, and the command ran neither as root nor with ``--sudo``."""
+    return Reason.PERMISSION_DENIED in reasons and os.geteuid() != 0 and "--sudo" not in command
+
+
+def _needs_debug_pods(cluster: Cluster, request: Request) -> bool:
+    """Tell whether the volumes of some node were not read, and ``--debug-pods`` was not given yet."""
+    return request.debug_image is None and any(_has_unread_volumes(node) for node in cluster.nodes)
+
+
+def _needs_remote_sudo(reasons: Collection[Reason | None], command: tuple[str, ...], request: Request) -> bool:
+    """Tell whether a read through SSH was denied, and ``--sudo`` was not given yet."""
+    has_ssh_node = "--ssh" in command or any(isinstance(node.host, SshHost) for node in request.directories)
+    return has_ssh_node and Reason.REMOTE_PERMISSION_DENIED in reasons and "--sudo" not in command
 
 
 def _with_local_sudo(command: tuple[str, ...], request: Request) -> tuple[str, ...]:
@@ -199,14 +238,19 @@ def _has_lost_routes(cluster: Cluster) -> bool:
     if len(read_nodes) != 1:
         return False
     node = read_nodes[0]
-    is_remote = "://" in (node.directory or "")
-    if is_remote or not isinstance(node.instance, Seen):
+    if not _is_installed_on_this_host(node):
         return False
 
     has_no_routes = _has_no_routes(node)
     # a cluster that was reduced to one node on purpose has no replicated streams left
     has_replicas = any(stream.config.num_replicas > 1 for stream in cluster.streams)
     return has_no_routes and has_replicas
+
+
+def _is_installed_on_this_host(node: Node) -> bool:
+    """Tell whether a node's directory is local, which means that it is not a URL, and its installation was found."""
+    is_remote = "://" in (node.directory or "")
+    return not is_remote and isinstance(node.instance, Seen)
 
 
 def _has_no_routes(node: Node) -> bool:
@@ -272,22 +316,28 @@ def _command_to_add_key(report: Report, cluster: Cluster, request: Request) -> t
         return ()
     if any(map(_comes_before_access, report.findings)):
         return ()
-    from symphony_doctor.safety.gate import Gate
-    from symphony_doctor.safety.system_account_restart import lacking_files, refusal_of_key_restart
-
-    # A node may not restart if the safety gate refuses, or if it lacks the directory of a stream that it may lead,
-    # because the restart could truncate that stream.
-    gate = Gate(cluster, is_preview=True)
     read_nodes = [node for node in cluster.nodes if isinstance(node.account_files, Seen)]
-    no_node_may_restart = all(
-        lacking_files(cluster, node) or refusal_of_key_restart(gate, node, Operation.RESTART) for node in read_nodes
-    )
-    if no_node_may_restart:
+    if not _may_any_restart_for_key(cluster, read_nodes):
         return ()
     if len(read_nodes) > 1:
         # with this call's options, `credentials` reads the same nodes and finds the one that may restart
         return credentials_command(cluster, replace(request, is_named=True))
     return command
+
+
+def _may_any_restart_for_key(cluster: Cluster, nodes: list[Node]) -> bool:
+    """Tell whether one of the nodes may restart to load a new signing key of the system account.
+
+    A node may not restart if the safety gate refuses. Nor may it if it lacks the directory of a stream that it may
+    lead, because the restart could truncate that stream.
+    """
+    from symphony_doctor.safety.gate import Gate
+    from symphony_doctor.safety.system_account_restart import lacking_files, refusal_of_key_restart
+
+    gate = Gate(cluster, is_preview=True)
+    return any(
+        not lacking_files(cluster, node) and not refusal_of_key_restart(gate, node, Operation.RESTART) for node in nodes
+    )
 
 
 def _comes_before_access(reported: ReportedFinding) -> bool:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from enum import StrEnum
 from typing import Final
 
@@ -38,7 +38,7 @@ from symphony_doctor.formats.printable import one_line
 from symphony_doctor.legacy.unmarked_copies import unmarked_copy_warning
 from symphony_doctor.model import timing
 from symphony_doctor.model.action import Refusal
-from symphony_doctor.model.cluster import Cluster
+from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.command import Operation, confirmation
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.keys import trusted_signers
@@ -163,10 +163,7 @@ class RollingRestart:
         options = self._options
         _, cluster = await session.diagnose()
         shells = session.shells
-        needing_ssh = [name for name in options.names if name not in shells and cluster.node(name)]
-        # the user has named nodes that only SSH reaches, so offer the same command with that option
-        if needing_ssh and ssh_option(session):
-            raise UsageError(f"{listing(needing_ssh)} cannot be restarted from here.\n{self._next_step(options.names)}")
+        self._refuse_nodes_needing_ssh(cluster, shells)
         names = choose_nodes(cluster, shells, options.names, options.command)
         schedule = self._make_schedule(cluster, shells, names)
         self._list_nodes(cluster, shells, schedule)
@@ -185,7 +182,23 @@ class RollingRestart:
         accepted_risks = self._confirm_losses(refusals)
         if self._in_state(NodeRestartState.REFUSED):
             return self._result(FAILED, "Nothing was changed.")
+        return await self._restart_under_lock(cluster, names, schedule, accepted_risks)
 
+    def _refuse_nodes_needing_ssh(self, cluster: Cluster, shells: Mapping[str, NodeShell]) -> None:
+        """Raise ``UsageError`` if the user has named nodes that only SSH would reach, with advice on the next step."""
+        names = self._options.names
+        needing_ssh = [name for name in names if name not in shells and cluster.node(name)]
+        if needing_ssh and ssh_option(self._session):
+            raise UsageError(f"{listing(needing_ssh)} cannot be restarted from here.\n{self._next_step(names)}")
+
+    async def _restart_under_lock(
+        self, cluster: Cluster, names: Sequence[str], schedule: _Schedule, accepted_risks: AcceptedRisks
+    ) -> RollingRestartResult:
+        """Get the confirmation and the lock, and restart the nodes. Raises ``UsageError`` and ``LockedError``.
+
+        The result is a failure if the person declines, or if the cluster has changed since the plan.
+        """
+        session = self._session
         try:
             async with session.change() as change:
                 # the plan was made without the lock, so check that the journal has no newer restarts
@@ -206,20 +219,25 @@ class RollingRestart:
         begun = {restart.where for restart in restarts if restart.has_stopped(cluster)}
         done = {restart.where for restart in restarts if restart.has_restarted(cluster)}
         pending = in_order(cluster, (name for name in names if name not in done), begun)
-        up_again = {name for name in begun if node_of(cluster, name).is_up}
-        to_restart = [name for name in pending if name not in up_again]
+        to_restart = _without_restarted(cluster, pending, begun)
 
         # the node that gets the system account's key restarts as early as the order allows
         key_node = self._plan_access(to_restart)
         key_node_first = sorted(pending, key=lambda name: name != key_node)
-        pending = in_order(cluster, key_node_first, begun)
-
-        unreachable = []
-        if not self._options.names:
-            unreachable = [node.name for node in cluster.nodes if node.name not in shells]
         return _Schedule(
-            record=record, begun=begun, done=done, pending=pending, to_restart=to_restart, unreachable=unreachable
+            record=record,
+            begun=begun,
+            done=done,
+            pending=in_order(cluster, key_node_first, begun),
+            to_restart=to_restart,
+            unreachable=self._unreachable_nodes(cluster, shells),
         )
+
+    def _unreachable_nodes(self, cluster: Cluster, shells: Mapping[str, NodeShell]) -> list[str]:
+        """Return the nodes that cannot be controlled from here, if the user named no node and so means all nodes."""
+        if self._options.names:
+            return []
+        return [node.name for node in cluster.nodes if node.name not in shells]
 
     def _list_nodes(self, cluster: Cluster, shells: Mapping[str, NodeShell], schedule: _Schedule) -> None:
         """Enter each node of the schedule in the result, with its state, its version and its planned commands."""
@@ -259,34 +277,39 @@ class RollingRestart:
         ]
 
     def _missing_options(self, names: Sequence[str]) -> list[str]:
-        """Return the options that these restarts need for their pauses and their access, beyond the given ones.
+        """Return the options that the restarts of these nodes need, beyond those that the user has given.
 
-        ``--allow-pause`` is needed if a stream or consumer would pause. If streams cannot be seen, ``--system-key`` is
-        needed to see them, or ``--allow-unknown`` if all running nodes among ``names`` are cut off from their peers and
-        lack no stream files.
+        ``--allow-pause`` is needed if a stream or consumer would pause. If the streams cannot be seen, a further option
+        is needed to see them, or to restart without seeing them.
         """
         cluster = self._session.cluster
         given = self._options.accepted_risks
         gate = Gate(cluster, is_preview=True)
-        running = [node for node in cluster.nodes if node.name in names and node.is_up]
+        running = _running_nodes(cluster, names)
         # the running nodes that other nodes may rely on; one that is cut off, or a single server, is not among them
         relied_on = [node.name for node in running if gate.serves((node.name,))]
 
         missing = []
         if not given.pauses and any(_causes_pause(gate, name) for name in relied_on):
             missing.append("--allow-pause")
-        has_unseen_streams = reports_no_streams(cluster) and any(gate.stopping((name,)).unknown for name in relied_on)
-        if given.unknown or not has_unseen_streams:
-            return missing
+        if _stops_unseen_streams(cluster, gate, relied_on) and not given.unknown:
+            missing += self._options_for_unseen_streams(running)
+        return missing
 
-        # the cluster works without a node that is cut off, and such a node may be unable to spread a new key
+    def _options_for_unseen_streams(self, running: Sequence[Node]) -> list[str]:
+        """Return the option with which the ``running`` nodes can restart while the streams are not seen, if any.
+
+        That is usually ``--system-key``, which adds a key to see the streams. It is ``--allow-unknown`` if all these
+        nodes are cut off from their peers and lack no stream files: the cluster already works without such a node, and
+        the node may be unable to spread a new key.
+        """
+        cluster = self._session.cluster
         if all(is_cut_off(cluster, node) and not lacking_files(cluster, node) for node in running):
             # if a signing key for the system account is planned already, unseen streams count as accepted
-            if self._key_plan is None:
-                missing.append("--allow-unknown")
-        elif self._can_add_system_key() and not self._session.options.system_key:
-            missing.append("--system-key")
-        return missing
+            return ["--allow-unknown"] if self._key_plan is None else []
+        if self._can_add_system_key() and not self._session.options.system_key:
+            return ["--system-key"]
+        return []
 
     def _can_add_system_key(self) -> bool:
         """Tell whether access to the system account is missing, and a node has an operator's seed to add a key."""
@@ -303,21 +326,28 @@ class RollingRestart:
         Return the node that gets the key; empty without one.
         """
         session = self._session
-        cluster = session.cluster
         proposed = self._missing_options(names) if session.dialogue.can_ask else []
         if "--allow-pause" in proposed:
             self._accepted_risks = replace(self._accepted_risks, pauses=True)
         if "--allow-unknown" in proposed:
             self._accepted_risks = replace(self._accepted_risks, unknown=True)
-
-        wants_key = session.options.system_key or "--system-key" in proposed
-        if wants_key and lacks_system_account(cluster, session.access):
-            key_plan = plan_key(cluster, session.access, session.shells, names)
-            if isinstance(key_plan, Refusal):
-                self._print("\n".join(wrapped(f"Cannot add the key: {key_plan.reason}.")))
-            else:
-                self._key_plan = key_plan
+        if session.options.system_key or "--system-key" in proposed:
+            self._plan_system_key(names)
         return self._key_plan.node if self._key_plan else ""
+
+    def _plan_system_key(self, names: Sequence[str]) -> None:
+        """Plan a signing key for the system account during these restarts, or print why none can be added.
+
+        Do nothing if the doctor already has access to the system account.
+        """
+        session = self._session
+        if not lacks_system_account(session.cluster, session.access):
+            return
+        key_plan = plan_key(session.cluster, session.access, session.shells, names)
+        if isinstance(key_plan, Refusal):
+            self._print("\n".join(wrapped(f"Cannot add the key: {key_plan.reason}.")))
+        else:
+            self._key_plan = key_plan
 
     def _next_step(self, names: Sequence[str]) -> str:
         """Return advice after the restart of some nodes was refused.
@@ -331,24 +361,25 @@ class RollingRestart:
         ssh = ssh_option(session)
         reachable = [name for name in in_order(cluster, names) if ssh or name in session.shells]
         missing = self._missing_options(reachable)
-        # a node cannot be controlled from here, or lacks the directory of a stream that it may lead
-        needs_ssh = any(
-            name not in session.shells or lacking_files(cluster, node_of(cluster, name)) for name in reachable
-        )
-        options = [*ssh, *missing] if needs_ssh else missing
-
+        options = [*ssh, *missing] if self._needs_ssh(reachable) else missing
         if options and self._would_pass_gate(reachable, missing):
-            costs = []
-            # nobody will be asked to confirm a plan, so state here what each option costs
-            if not session.dialogue.can_ask:
-                costs = [_OPTION_COSTS[option] for option in options if option in _OPTION_COSTS]
-            return "\n".join((*costs, offer(session, options)))
+            return self._offer_options(options)
+        return f"{_describe_absent_nodes(cluster)}To find the cause, run:\n  {diagnosis_command_line(session)}"
 
-        causes = ""
-        for name in _down_or_cut_off(cluster):
-            state = "cut off" if node_of(cluster, name).is_up else "down"
-            causes += f"{name} is {state}. "
-        return f"{causes}To find the cause, run:\n  {diagnosis_command_line(session)}"
+    def _needs_ssh(self, names: Sequence[str]) -> bool:
+        """Tell whether a node cannot be controlled from here, or lacks the directory of a stream that it may lead."""
+        cluster = self._session.cluster
+        return any(name not in self._session.shells or lacking_files(cluster, node_of(cluster, name)) for name in names)
+
+    def _offer_options(self, options: list[str]) -> str:
+        """Return the lines that offer this call's command with further options.
+
+        Without a terminal, nobody will be asked to confirm a plan, so the lines first state what each option costs.
+        """
+        costs = []
+        if not self._session.dialogue.can_ask:
+            costs = [_OPTION_COSTS[option] for option in options if option in _OPTION_COSTS]
+        return "\n".join((*costs, offer(self._session, options)))
 
     def _would_pass_gate(self, names: Sequence[str], added_options: Sequence[str]) -> bool:
         """Tell whether these restarts would count as safe with more options, if pauses and losses were accepted."""
@@ -385,16 +416,30 @@ class RollingRestart:
             if has_begun and node.is_up:
                 by_node[name] = ()
             elif are_earlier_nodes_healthy:
-                # Wait until elections have ended and replicas have caught up. The result is dropped, because the plan
-                # must list all refusals, including those that the operator has accepted
-                await session.gate_refusals((name,), operation, self._risks_for_plan(self._accepted_risks))
-                by_node[name] = Gate(session.cluster).gate_refusals((name,), operation)
+                by_node[name] = await self._refusals_once_settled(name, operation)
             else:
-                refusals = Gate(session.cluster).gate_refusals((name,), operation)
-                by_node[name] = tuple(refusal for refusal in refusals if refusal.ground is RefusalKind.MEMORY)
-            if not node.is_up or has_begun or is_cut_off(session.cluster, node):
+                by_node[name] = self._refusals_for_memory(name, operation)
+            if has_begun or self._is_down_or_cut_off(node):
                 are_earlier_nodes_healthy = False
         return by_node
+
+    def _is_down_or_cut_off(self, node: Node) -> bool:
+        """Tell whether a node is not up, or is cut off from its peers."""
+        return not node.is_up or is_cut_off(self._session.cluster, node)
+
+    async def _refusals_once_settled(self, name: str, operation: Operation) -> tuple[GateRefusal, ...]:
+        """Wait until elections have ended and replicas have caught up, and return all refusals of a node's restart.
+
+        The wait itself returns only the refusals that the operator has not accepted. The plan must list the accepted
+        ones too, so the gate is asked again.
+        """
+        await self._session.gate_refusals((name,), operation, self._risks_for_plan(self._accepted_risks))
+        return Gate(self._session.cluster).gate_refusals((name,), operation)
+
+    def _refusals_for_memory(self, name: str, operation: Operation) -> tuple[GateRefusal, ...]:
+        """Return only those refusals of a node's restart that are about the loss of data in memory."""
+        refusals = Gate(self._session.cluster).gate_refusals((name,), operation)
+        return tuple(refusal for refusal in refusals if refusal.ground is RefusalKind.MEMORY)
 
     def _unaccepted(
         self, accepted_risks: AcceptedRisks, name: str, refusals: Iterable[GateRefusal]
@@ -437,18 +482,12 @@ class RollingRestart:
     def _notes(self, schedule: _Schedule) -> Iterator[str]:
         """Yield the sentences below the plan: on earlier calls, unreachable nodes, signing keys and outages."""
         cluster = self._session.cluster
-        skipped = self._in_state(NodeRestartState.SKIPPED)
-        if skipped:
-            last_time = max(schedule.record.last[RestartNode.action, name].at for name in skipped)
-            yield f"An earlier call has restarted {listing(skipped)} ({last_time}). Use --no-resume to repeat that."
-        stopped = sorted(schedule.begun - schedule.done)
-        if stopped:
-            and_command = " and run the command" if self._options.command else ""
-            yield f"An earlier call has stopped {listing(stopped)}{and_command}. Use --no-resume to repeat that."
+        yield from self._notes_on_earlier_calls(schedule)
         unreachable = self._in_state(NodeRestartState.UNREACHABLE)
         if unreachable:
             yield f"{listing(unreachable)} cannot be restarted from here. {how_to_reach()}."
 
+        # a command that runs while the node is stopped may install another version
         risks = upgrade_risks(cluster) if self._options.command else ()
         for risk in risks:
             yield from wrapped(
@@ -457,7 +496,24 @@ class RollingRestart:
 
         replicated_accounts = (stream.account for stream in cluster.streams if stream.config.num_replicas > 1)
         yield from keys_lines(self._session, replicated_accounts)
+        yield from self._notes_on_outages(cluster)
 
+    def _notes_on_earlier_calls(self, schedule: _Schedule) -> Iterator[str]:
+        """Yield which nodes an earlier call has restarted or stopped, which this call does not repeat."""
+        skipped = self._in_state(NodeRestartState.SKIPPED)
+        if skipped:
+            last_time = max(schedule.record.last[RestartNode.action, name].at for name in skipped)
+            yield f"An earlier call has restarted {listing(skipped)} ({last_time}). Use --no-resume to repeat that."
+        stopped = sorted(schedule.begun - schedule.done)
+        if stopped:
+            and_command = " and run the command" if self._options.command else ""
+            yield f"An earlier call has stopped {listing(stopped)}{and_command}. Use --no-resume to repeat that."
+
+    def _notes_on_outages(self, cluster: Cluster) -> Iterator[str]:
+        """Yield what is unavailable during the restarts, and what the doctor cannot see without the system account.
+
+        Pauses are mentioned only if the plan proposes them. A user who gave ``--allow-pause`` has accepted them.
+        """
         are_pauses_proposed = self._accepted_risks.pauses and not self._options.accepted_risks.pauses
         if are_pauses_proposed:
             yield "Streams and consumers with 1 or 2 replicas pause while their node is down."
@@ -473,11 +529,10 @@ class RollingRestart:
         none is refused. A loss of data alone refuses no node: it can still be confirmed.
         """
         absent = _down_or_cut_off(self._session.cluster)
+        # in a terminal, no option is missing, because a person confirms the plan instead
         missing_options = [] if self._session.dialogue.can_ask else self._missing_options(to_restart)
-        if missing_options and to_restart[0] in absent:
-            # without these options, the later nodes would be refused only after the first one has returned
-            for name in to_restart[1:]:
-                self._nodes[name].state = NodeRestartState.REFUSED
+        if missing_options:
+            self._refuse_nodes_after_absent_one(to_restart, absent)
 
         risks_with_losses = replace(self._accepted_risks, losses=frozenset(refusals))
         advice = []
@@ -498,6 +553,16 @@ class RollingRestart:
         lines = [f"{listing(refused)} must not be restarted now.", *dict.fromkeys(advice)]
         return "\n".join(lines) + "\n"
 
+    def _refuse_nodes_after_absent_one(self, to_restart: Sequence[str], absent: Collection[str]) -> None:
+        """Mark all nodes but the first as refused, if the first is ``absent``: down or cut off.
+
+        This is for restarts that lack an option. While the first node is absent, the plan cannot show that the later
+        ones need that option. They would be refused only after the first one has returned.
+        """
+        if to_restart[0] in absent:
+            for name in to_restart[1:]:
+                self._nodes[name].state = NodeRestartState.REFUSED
+
     def _advice(
         self, name: str, blocking: Sequence[GateRefusal], accepted_risks: AcceptedRisks, missing_options: Sequence[str]
     ) -> Iterator[str]:
@@ -506,14 +571,10 @@ class RollingRestart:
         ``missing_options`` are those that the caller offers anyway. ``--allow-unknown`` is the last resort, and is
         mentioned only without them and without ``--system-key``.
         """
-        quorum_refusals = [refusal for refusal in blocking if refusal.ground is RefusalKind.QUORUM]
-        if quorum_refusals:
-            # all else follows from a lost quorum
-            blocking = quorum_refusals
         suggests_allow_unknown = not missing_options and not self._session.options.system_key
         # a refusal that remains even if pauses are accepted is one that --allow-pause does not remove
         with_pauses = replace(accepted_risks, pauses=True)
-        for refusal in blocking:
+        for refusal in _only_quorum_if_lost(blocking):
             if refusal.ground is RefusalKind.UNKNOWN and suggests_allow_unknown:
                 yield _OPTION_COSTS["--allow-unknown"]
             elif refusal.advice and self._unaccepted(with_pauses, name, (refusal,)):
@@ -618,6 +679,36 @@ def _service_commands(shell: NodeShell, cluster: Cluster, command: str, *, has_b
     if command and not has_begun:
         return *shell.control_commands(Operation.STOP), shell.filled(command), *shell.control_commands(Operation.START)
     return shell.control_commands(operation_for(node))
+
+
+def _without_restarted(cluster: Cluster, names: Sequence[str], stopped_earlier: set[str]) -> list[str]:
+    """Return the ``names`` without the nodes that an earlier call has stopped and that are up again."""
+    up_again = {name for name in stopped_earlier if node_of(cluster, name).is_up}
+    return [name for name in names if name not in up_again]
+
+
+def _running_nodes(cluster: Cluster, names: Sequence[str]) -> list[Node]:
+    """Return the nodes with these names that are up."""
+    return [node for node in cluster.nodes if node.name in names and node.is_up]
+
+
+def _stops_unseen_streams(cluster: Cluster, gate: Gate, names: Sequence[str]) -> bool:
+    """Tell whether the cluster reports no streams, so that the effect of stopping one of these nodes is unknown."""
+    return reports_no_streams(cluster) and any(gate.stopping((name,)).unknown for name in names)
+
+
+def _describe_absent_nodes(cluster: Cluster) -> str:
+    """Return a sentence for each node that is down or cut off from its peers, each followed by a space."""
+    sentences = ""
+    for name in _down_or_cut_off(cluster):
+        state = "cut off" if node_of(cluster, name).is_up else "down"
+        sentences += f"{name} is {state}. "
+    return sentences
+
+
+def _only_quorum_if_lost(refusals: Sequence[GateRefusal]) -> Sequence[GateRefusal]:
+    """Return the refusals for a lost quorum if there are any, because all others follow from them; else all."""
+    return [refusal for refusal in refusals if refusal.ground is RefusalKind.QUORUM] or refusals
 
 
 def _down_or_cut_off(cluster: Cluster) -> list[str]:

@@ -104,10 +104,11 @@ async def _shortage(
 ) -> str:
     """Return a sentence on the first disk that has too little room for its copies; an empty string if all fit.
 
-    Each copy has ``size`` bytes, and the copies on one disk add up. If a server has its streams on that disk too, it
-    must still have room for its store, and for the ``max_bytes`` that the streams reserve.
+    Each copy has ``size`` bytes, and the copies on one disk add up. The remains of an interrupted copy are replaced,
+    so they count as free space. If a server has its streams on that disk too, it must still have room for its store,
+    and for the ``max_bytes`` that the streams reserve.
     """
-    reserved_bytes = sum(max(0, stream.config.get("max_bytes") or 0) for stream in streams if stream.is_file)
+    reserved_bytes = _bytes_reserved_by(streams)
     disks = [await _disk_of(copy.node.after, copy.node.after.store) for copy in copies]
     needed_bytes = Counter[tuple[str, str]]()
     released_bytes = Counter[tuple[str, str]]()
@@ -128,6 +129,11 @@ async def _shortage(
         if reason:
             return f"{copy.node.name} has too little room in {copy.node.after.store}: {reason}"
     return ""
+
+
+def _bytes_reserved_by(streams: Iterable[StreamRecord]) -> int:
+    """Return the sum of the ``max_bytes`` of the file streams. A stream without a limit (-1) reserves nothing."""
+    return sum(max(0, stream.config.get("max_bytes") or 0) for stream in streams if stream.is_file)
 
 
 async def _server_disk(node: PlannedNode, primary: PlannedNode) -> _Disk:

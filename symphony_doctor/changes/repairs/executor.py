@@ -153,6 +153,17 @@ async def _audit_undone_scalings(
     return [_with_audit(undone, audits.get(stream)) for stream, undone in stream_results]
 
 
+def _lets_other_steps_run(result: UnverifiedStep | StepOutcome, *, is_scaling: bool) -> bool:
+    """Tell whether the result of a trial step allows the other steps of the same kind to run concurrently.
+
+    A step that was applied does so unless it has failed. A step that was refused does so only if it scales a stream:
+    such a step is refused for the state of its own stream, which predicts nothing about the other streams.
+    """
+    if isinstance(result, UnverifiedStep):
+        return not result.has_failed
+    return is_scaling
+
+
 class Executor(Struct, frozen=True):
     """Applies and undoes the steps of actions."""
 
@@ -377,8 +388,6 @@ class Executor(Struct, frozen=True):
             async with semaphore:
                 return await self._attempt(planned, client, guard)
 
-        # a scaling is refused for the state of its own stream, which does not predict failures of the others
-        is_refusal_harmless = guard is not None
         results: list[UnverifiedStep | StepOutcome] = []
         trial_steps = batch[:_MAX_FAILURES]
         for planned in trial_steps:
@@ -386,9 +395,7 @@ class Executor(Struct, frozen=True):
                 break
             result = await attempt_in_turn(planned)
             results.append(result)
-            has_succeeded = isinstance(result, UnverifiedStep) and not result.has_failed
-            was_refused = isinstance(result, StepOutcome)
-            is_proven = has_succeeded or (was_refused and is_refusal_harmless)
+            is_proven = _lets_other_steps_run(result, is_scaling=guard is not None)
 
         remaining = batch[len(results) :]
         if is_proven:

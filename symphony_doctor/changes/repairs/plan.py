@@ -77,8 +77,7 @@ def _plan_findings(
     it is planned only if the repair of its root cause takes effect at once. ``extra`` are parameters from the user
     for all actions.
     """
-    findings = {reported.id: reported for reported in report.findings}
-    root_ids = {reported.id: _root_cause_id(reported, findings) for reported in report.findings}
+    root_ids = _root_cause_ids(report)
     repairs: list[_Repair] = []
     refusals: list[RefusedStep] = []
     repaired_at_once: set[str] = set()
@@ -94,15 +93,27 @@ def _plan_findings(
             if is_root:
                 refusals.append(steps)
             continue
-        # a symptom can have the remedy of its cause, which must run only once
-        repeats_repair_of_cause = steps == steps_of_root.get(root_id)
-        if not steps or repeats_repair_of_cause:
+        if not _adds_work(steps, steps_of_root.get(root_id)):
             continue
         repairs.append(_Repair(reported, root_id, steps))
         steps_of_root.setdefault(root_id, steps)
         if _takes_effect_at_once(steps):
             repaired_at_once.add(reported.id)
     return repairs, refusals
+
+
+def _root_cause_ids(report: Report) -> dict[str, str]:
+    """Return the id of each finding's root cause, by the id of the finding. A root cause has its own id."""
+    findings = {reported.id: reported for reported in report.findings}
+    return {reported.id: _root_cause_id(reported, findings) for reported in report.findings}
+
+
+def _adds_work(steps: tuple[ActionStep, ...], steps_of_cause: tuple[ActionStep, ...] | None) -> bool:
+    """Tell whether a repair has steps, and these differ from the steps that are planned for its root cause.
+
+    A symptom can have the same remedy as its cause, and that remedy must run only once.
+    """
+    return bool(steps) and steps != steps_of_cause
 
 
 def _takes_effect_at_once(steps: Iterable[ActionStep]) -> bool:

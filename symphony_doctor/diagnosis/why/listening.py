@@ -222,6 +222,39 @@ def _invitation(seconds: float) -> str:
     return f"Listening for {seconds:g} s. Let the user try again now."
 
 
+class _StreamWatches:
+    """The watches of the pulls from a stream and of the writes to it. A watch that does not apply is ``None``."""
+
+    def __init__(self, pull_watch: PullWatch | None, write_watch: WriteWatch | None) -> None:
+        self._pull_watch = pull_watch
+        self._write_watch = write_watch
+        self._write_task: asyncio.Task[None] | None = None
+
+    async def start(self) -> None:
+        """Start the watches, and return once they have subscribed."""
+        if self._pull_watch is not None:
+            await self._pull_watch.start()
+        if self._write_watch is not None:
+            started = asyncio.Event()
+            self._write_task = asyncio.create_task(self._write_watch.run(started))
+            await started.wait()
+
+    async def stop(self) -> None:
+        """Stop the watches, and wait until they have finished."""
+        if self._pull_watch is not None:
+            await self._pull_watch.stop()
+        if self._write_watch is not None and self._write_task is not None:
+            self._write_watch.stop()
+            await self._write_task
+
+    def cancel(self) -> None:
+        """Cancel the watches that still run, without waiting for them."""
+        if self._write_task is not None:
+            self._write_task.cancel()
+        if self._pull_watch is not None:
+            self._pull_watch.cancel()
+
+
 async def _listen_as(
     client: Client, complaint: Complaint, listened: Listened, announce: Callable[[str], None]
 ) -> _Advisories:
@@ -234,31 +267,17 @@ async def _listen_as(
     pull_watch = PullWatch(client, complaint.stream, complaint.consumer, listened) if complaint.stream else None
     write_watch = _write_watch(client, complaint, listened)
     advisories.watches = [watch for watch in (pull_watch, write_watch) if watch is not None]
-    write_task: asyncio.Task[None] | None = None
+    watches = _StreamWatches(pull_watch, write_watch)
     try:
         with suppress(StepError):
             await advisories.subscribe(client)
-        if pull_watch is not None:
-            await pull_watch.start()
-        if write_watch is not None:
-            started = asyncio.Event()
-            write_task = asyncio.create_task(write_watch.run(started))
-            await started.wait()
-
+        await watches.start()
         announce(_invitation(listened.seconds))
         await _stay_connected(client, listened.seconds, advisories)
-
-        if pull_watch is not None:
-            await pull_watch.stop()
-        if write_watch is not None and write_task is not None:
-            write_watch.stop()
-            await write_task
+        await watches.stop()
     finally:
         # after an interrupt or an error, the watches still run
-        if write_task is not None:
-            write_task.cancel()
-        if pull_watch is not None:
-            pull_watch.cancel()
+        watches.cancel()
         await client.close()
     return advisories
 

@@ -159,20 +159,36 @@ def _issuer_faults(cluster: Cluster, user: Jwt, user_name: str, now: float) -> I
     if signing_account is not None and _names_wrong_account(user, named_account, signing_account):
         yield _wrong_account_refusal(user, user_name, signing_account)
 
-    is_expired = user.expires_at is not None and user.expires_at <= now
-    if not cluster.accounts and not is_expired:
-        return  # without the JWTs of the accounts, only an expiry can be proven
+    # without the JWTs of the accounts, only an expiry can be proven
+    can_prove_fault = cluster.accounts or _has_expired(user, now)
+    if can_prove_fault and (refusal := _validity_refusal(cluster, user, user_name, now)) is not None:
+        yield refusal
+
+
+def _has_expired(user: Jwt, now: float) -> bool:
+    """Tell whether a JWT has an expiry time, and that time has come."""
+    return user.expires_at is not None and user.expires_at <= now
+
+
+def _validity_refusal(cluster: Cluster, user: Jwt, user_name: str, now: float) -> LoginRefusal | None:
+    """Return why the servers do not accept a user's JWT as valid; ``None`` if the JWTs show no such fault.
+
+    For a revoked user, and for an issuer that belongs to no known account, the refusal also names the claim that
+    causes it. For an expired JWT, the issuer is not examined.
+    """
+    token = token_of(user)
     fault = login_fault(cluster, token, now)
     if fault is None:
-        return
+        return None
     title_start, title_end, fix = fault
     title = f"{title_start}{user_name}{title_end}"
-    if named_account is not None and named_account.token.has_revoked(token):
-        yield LoginRefusal(title, fix, f"The revocations in the JWT of account {named_account.name} include this user.")
-    elif signing_account is None and not is_expired:
-        yield _unknown_issuer_refusal(user, named_account, title, fix)
-    else:
-        yield LoginRefusal(title, fix, "")
+    account = cluster.account(token.account or "")
+    if account is not None and account.token.has_revoked(token):
+        return LoginRefusal(title, fix, f"The revocations in the JWT of account {account.name} include this user.")
+    has_unknown_issuer = _account_with_key(cluster, user.issuer) is None
+    if has_unknown_issuer and not _has_expired(user, now):
+        return _unknown_issuer_refusal(user, account, title, fix)
+    return LoginRefusal(title, fix, "")
 
 
 def _names_wrong_account(user: Jwt, named_account: Account | None, signing_account: Account) -> bool:

@@ -99,21 +99,39 @@ def _route(front: Section, condition: Sequence[str], redact: Callable[[str], str
     path = "/"
     is_certain = True
     for tests in _terms_of_first_alternative(front, condition):
-        # a test is the name of what HAProxy fetches from the request, then flags and values
-        fetch, *arguments = tests[0] if tests and tests[0] else [""]
+        fetch, *arguments = _first_test(tests)
         if _HANDSHAKE_FETCH.fullmatch(fetch.lower()):
-            continue  # a handshake has these headers
-        values = _without_flags(arguments)
-        uses_file_or_pattern = not {"-f", "reg", "end", "sub"}.isdisjoint(arguments)
-        if uses_file_or_pattern:
-            is_certain = False
-        elif fetch in _PATH_FETCHES and values:
-            path = values[0]
-        elif _HOST_FETCH.fullmatch(fetch.lower()):
+            continue  # every handshake has these headers, so it meets this term
+        if _is_plain_path_test(fetch, arguments):
+            path = _without_flags(arguments)[0]
+        elif _is_plain_host_test(fetch, arguments):
             names = host_names(_tested_hosts(tests), redact)
         else:
             is_certain = False
     return _Route(names, plain_path(path, redact) if is_certain else None)
+
+
+def _first_test(tests: Sequence[Sequence[str]]) -> Sequence[str]:
+    """Return the words of a term's first test, or one empty word if it has none.
+
+    The first word names what HAProxy fetches from the request, such as ``path_beg``. Flags and values follow.
+    """
+    return tests[0] if tests and tests[0] else [""]
+
+
+def _is_plain_path_test(fetch: str, arguments: Sequence[str]) -> bool:
+    """Tell whether a test compares the path of a request with a value that the test itself spells out."""
+    return fetch in _PATH_FETCHES and not _uses_file_or_pattern(arguments) and bool(_without_flags(arguments))
+
+
+def _is_plain_host_test(fetch: str, arguments: Sequence[str]) -> bool:
+    """Tell whether a test compares the host name of a request with values that the test itself spells out."""
+    return _HOST_FETCH.fullmatch(fetch.lower()) is not None and not _uses_file_or_pattern(arguments)
+
+
+def _uses_file_or_pattern(arguments: Sequence[str]) -> bool:
+    """Tell whether a test reads its values from a file, or matches a regular expression, a suffix or a substring."""
+    return not {"-f", "reg", "end", "sub"}.isdisjoint(arguments)
 
 
 def _terms_of_first_alternative(front: Section, condition: Sequence[str]) -> Iterator[Sequence[Sequence[str]]]:

@@ -117,15 +117,21 @@ def manual_tasks_text(report: Report, *, is_shown: bool = False, width: int | No
     problems = [root for root in report.roots if root.severity > Severity.INFO]
     if is_shown:
         problems = [problem for problem in problems if problem.finding.decision]
-    lines = []
-    for problem in problems:
-        finding = problem.finding
-        lines.append(f"  {problem.code} {one_line(finding.title)}")
-        if finding.decision:
-            lines.append(f"      {one_line(finding.decision)}")
-        elif finding.remedies:
-            lines += [f"      {one_line(line)}" for line in remedy_text_lines(finding.remedies[0])]
-    return _text(["To do by hand:", *lines], width) if lines else ""
+    if not problems:
+        return ""
+    lines = chain.from_iterable(map(_manual_task_lines, problems))
+    return _text(["To do by hand:", *lines], width)
+
+
+def _manual_task_lines(problem: ReportedFinding) -> list[str]:
+    """Return a problem's title, followed by the decision that it needs or, without one, by its first remedy."""
+    finding = problem.finding
+    lines = [f"  {problem.code} {one_line(finding.title)}"]
+    if finding.decision:
+        lines.append(f"      {one_line(finding.decision)}")
+    elif finding.remedies:
+        lines += [f"      {one_line(line)}" for line in remedy_text_lines(finding.remedies[0])]
+    return lines
 
 
 def next_text(report: Report, diagnosis: str, width: int | None = None) -> str:

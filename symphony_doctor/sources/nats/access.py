@@ -114,12 +114,12 @@ class ServerQuery(Struct, frozen=True):
     async def _query_as_system(self, users: Users) -> _SystemAttempt:
         """Query the servers with one user after another, until a server accepts one as a user of the system account.
 
-        If none is accepted, the observations are those of the first user that failed for another reason than being of
-        an ordinary account. The refused logins of all users that were tried are always included.
+        Only the system account may ask for VARZ, so any VARZ proves success. If no user is accepted, the observations
+        are those of the first user that failed for another reason than being of an ordinary account. The refused logins
+        of all users that were tried are always included.
 
-        Only the system account may ask for VARZ, so any VARZ proves success. A user is ``made`` if the doctor has
-        created it from a seed, and else given by the operator. The result lists the given users that are of ordinary
-        accounts or were not tried, so that the caller can query with them.
+        The result also lists the users that the operator gave and that are of ordinary accounts or were not tried, so
+        that the caller can query their accounts with them.
         """
         refusals: list[Observation] = []
         ordinary_users: list[Credentials] = []
@@ -130,20 +130,19 @@ class ServerQuery(Struct, frozen=True):
             observations = await SystemAccountQuery(
                 self.finder, user, self.reading, self.seconds, self.on_answers
             ).run()
-            answers = [observation for observation in observations if isinstance(observation, ServerAnswers)]
+            answers = _server_answers(observations)
             varz_results: list[Evidence[object]] = [answer.server for answer in answers]
             refusals += refused_logins(user, answers)
-            means = Means.SYSTEM_SEED if user.made else Means.SYSTEM_CREDENTIALS
-            access = UsedAccess(means, user.label)
+            access = _system_access(user)
             if any(isinstance(varz, Seen) for varz in varz_results):
-                ordinary_users += [untried for untried in untried_users if untried.made is None]
+                ordinary_users += filter(_is_given_by_operator, untried_users)
                 return _SystemAttempt(
                     [*observations, *refusals, access], has_succeeded=True, ordinary_users=ordinary_users
                 )
             if not _is_of_ordinary_account(varz_results):
                 first_failure = first_failure or observations
                 refusals += _rejections(access, varz_results)
-            elif user.made is None:
+            elif _is_given_by_operator(user):
                 ordinary_users.append(user)
         return _SystemAttempt([*first_failure, *refusals], has_succeeded=False, ordinary_users=ordinary_users)
 
@@ -222,6 +221,22 @@ class ServerQuery(Struct, frozen=True):
         if not is_required and isinstance(info, Missing) and info.state is not EvidenceState.INTERRUPTED:
             info = replace(info, state=EvidenceState.NOT_ASKED)
         return [ServiceAnswer(info)]
+
+
+def _server_answers(observations: Iterable[Observation]) -> list[ServerAnswers]:
+    """Return those observations that are the answers of a server."""
+    return [observation for observation in observations if isinstance(observation, ServerAnswers)]
+
+
+def _is_given_by_operator(user: Credentials) -> bool:
+    """Tell whether the operator has given these credentials. The others were made by the doctor from a seed."""
+    return user.made is None
+
+
+def _system_access(user: Credentials) -> UsedAccess:
+    """Return the record of a login to the system account, with a user that was made from a seed or was given."""
+    means = Means.SYSTEM_SEED if user.made else Means.SYSTEM_CREDENTIALS
+    return UsedAccess(means, user.label)
 
 
 def _is_of_ordinary_account(varz_results: list[Evidence[object]]) -> bool:

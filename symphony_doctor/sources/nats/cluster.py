@@ -14,7 +14,7 @@ from collections.abc import Callable, Collection, Iterable
 from contextlib import nullcontext
 from functools import partial
 from itertools import chain
-from typing import NamedTuple, TypeAlias
+from typing import Any, NamedTuple, TypeAlias
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -144,10 +144,7 @@ class SystemAccountQuery:
         seconds = self._displayed_seconds
         direct_queries = self._tasks.begin("connect", self._connect_all())
         await self._wait_for_direct_answers(direct_queries)
-        relayed_queries = [
-            self._tasks.begin(("further", server_id), self._query_through_route(server_id, relay))
-            for server_id, relay in self._relays().items()
-        ]
+        relayed_queries = self._begin_relayed_queries()
         # first round of broadcasts, to the servers that have responded so far
         early_ids = responding_server_ids(self._early_answers)
         # with many accounts, the resolvers are asked last: the streams show which accounts to look up
@@ -175,16 +172,31 @@ class SystemAccountQuery:
             self._list_resolver_accounts(listed_ids), self._count_clients(early_ids)
         )
         accounts = accounts | late_accounts
-        clients = clients | late_clients
-        for server_id, answers in self._answers.items():
-            self._answers[server_id] = answers.with_clients(clients.get(server_id))
+        self._add_client_counts(clients | late_clients)
 
         # complete the answers with what depends on the lists of accounts and on their JWTs
-        await do("resolvers", "checking expired accounts", 1.0, partial(self._add_unresolved, accounts), lambda _: None)
-        await do("resolvers", "checking deleted accounts", 1.0, partial(self._add_deleted, accounts), lambda _: None)
+        await self._check_expired_and_deleted(accounts)
         pack = await self._account_jwts(common_jwts, accounts, logins)
         await self._add_details(pack)
         return [pack, *_combine_with_greetings(logins, self._answers, accounts, self._why_unlisted())]
+
+    def _begin_relayed_queries(self) -> list[asyncio.Future[Any]]:
+        """Begin to query each server that has no connection of its own, through a server with a route to it."""
+        return [
+            self._tasks.begin(("further", server_id), self._query_through_route(server_id, relay))
+            for server_id, relay in self._relays().items()
+        ]
+
+    def _add_client_counts(self, clients: dict[str, tuple[tuple[str, int], ...]]) -> None:
+        """Store in the answers of each server how many clients each account has there. ``clients`` is by server id."""
+        for server_id, answers in self._answers.items():
+            self._answers[server_id] = answers.with_clients(clients.get(server_id))
+
+    async def _check_expired_and_deleted(self, accounts: _ResolverAccounts) -> None:
+        """Add the expired and then the deleted accounts to the servers' answers, each with a progress display."""
+        do = self._reading.control.do
+        await do("resolvers", "checking expired accounts", 1.0, partial(self._add_unresolved, accounts), lambda _: None)
+        await do("resolvers", "checking deleted accounts", 1.0, partial(self._add_deleted, accounts), lambda _: None)
 
     async def _account_jwts(
         self, common_jwts: StoredJwts | None, accounts: _ResolverAccounts, logins: list[_Login]
@@ -375,14 +387,9 @@ class SystemAccountQuery:
         """
         tokens = pack.tokens.value if isinstance(pack.tokens, Seen) else ()
         deadline = self._reading.pacer.deadline(self._seconds)
-        reports: dict[str, tuple[Seen[Server], Seen[JetStream]]] = {}
-        led_streams: dict[str, list[StreamState]] = {}
-        busy_accounts = set[str]()
-        for server_id, answers in self._answers.items():
-            if isinstance(answers.server, Seen) and isinstance(answers.jetstream, Seen):
-                reports[server_id] = (answers.server, answers.jetstream)
-                led_streams[server_id] = _led_streams(answers.server.value, answers.jetstream.value)
-                busy_accounts.update(account for account, _ in answers.server.value.account_connections or ())
+        reports = self._varz_and_jsz_by_server()
+        led_streams = {server_id: _led_streams(varz.value, jsz.value) for server_id, (varz, jsz) in reports.items()}
+        busy_accounts = _accounts_with_clients(varz.value for varz, _ in reports.values())
 
         selected_tokens = _tokens_of_account(tokens, self._reading.account)
         if selected_tokens:
@@ -412,6 +419,14 @@ class SystemAccountQuery:
             self._answers[server_id] = replace(self._answers[server_id], server=varz, jetstream=jsz)
 
         await asyncio.gather(*map(add_to_server, reports))
+
+    def _varz_and_jsz_by_server(self) -> dict[str, tuple[Seen[Server], Seen[JetStream]]]:
+        """Return the VARZ and the JSZ of each server that has returned both, by server id."""
+        return {
+            server_id: (answers.server, answers.jetstream)
+            for server_id, answers in self._answers.items()
+            if isinstance(answers.server, Seen) and isinstance(answers.jetstream, Seen)
+        }
 
     async def _add_shortfalls(self) -> None:
         transports = {server_id: self._connection_to(server_id) for server_id in self._answers}
@@ -613,6 +628,14 @@ def _accounts_missing_their_streams(answers_by_id: dict[str, ServerAnswers]) -> 
     for server_id, streams in streams_by_server.items():
         missing_by_server[server_id] = expected_everywhere - {stream.account for stream in streams}
     return missing_by_server
+
+
+def _accounts_with_clients(servers: Iterable[Server]) -> set[str]:
+    """Return the keys of the accounts for which any of the servers reports client connections."""
+    accounts = set[str]()
+    for server in servers:
+        accounts.update(account for account, _ in server.account_connections or ())
+    return accounts
 
 
 def _tokens_of_account(tokens: Iterable[Token], account: str | None) -> tuple[Token, ...]:

@@ -23,9 +23,8 @@ def may_be_public(path: Path, files: FileSystem) -> bool:
 def read_access(path: Path, store: Path | None, files: FileSystem) -> FileAccess | None:
     """Return the permissions of a file; ``None`` if they are unknown, or do not matter, as in a mounted Secret.
 
-    A file is public if all users may read it and may enter every directory above it. For a public file, the result
-    includes the owner of ``store``. That user runs the server, and must keep its access when a remedy restricts the
-    file.
+    For a file that all users can read, the result includes the owner of ``store``. That user runs the server, and
+    must keep its access when a remedy restricts the file.
     """
     # the real path matters only for a link or a world-readable file
     real_path = files.resolve(path) if may_be_public(path, files) else path
@@ -35,6 +34,19 @@ def read_access(path: Path, store: Path | None, files: FileSystem) -> FileAccess
     mode = stat.S_IMODE(entry.mode)
     if not mode & stat.S_IROTH:
         return FileAccess(str(real_path), mode, entry.user, is_public=False)
+    return _access_of_world_readable(real_path, entry, store, files)
+
+
+def _access_of_world_readable(
+    real_path: Path, entry: PathEntry, store: Path | None, files: FileSystem
+) -> FileAccess | None:
+    """Return the permissions of a file whose mode lets all users read it. ``entry`` has its mode and owner.
+
+    The file is public only if all users may also enter every directory above it. The result then includes the owner
+    of ``store``, who runs the server and must keep access to the file. Return ``None`` if the permissions of one of
+    the directories are unknown, or if the file is in a mounted Secret, where they do not matter.
+    """
+    mode = stat.S_IMODE(entry.mode)
 
     parents = [files.entry(directory) for directory in real_path.parents]
     store_entry = files.entry(files.resolve(store)) if store is not None else None

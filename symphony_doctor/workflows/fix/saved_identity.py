@@ -42,12 +42,8 @@ class SavedIdentities:
             contents = await self._open(backup, backup.manifest.identity)
             if isinstance(contents, DoctorError):
                 failures.append(contents)  # an older backup can have another passphrase
-                continue
-            preferred_first = sorted(backup.manifest.nodes, key=lambda saved: saved.name != node)
-            for saved_node in preferred_first:
-                files: dict[str, bytes] = {file.role: contents[file.member] for file in saved_node.files}
-                if NATS in files and SYMPHONY in files and _have_identity(files, system_account):
-                    return files
+            elif files := _files_with_identity(backup, contents, system_account, node):
+                return files
         if failures:
             raise failures[0]
         raise InputError(f"no backup in {directory} has configuration files with system_account {system_account}")
@@ -69,11 +65,26 @@ class SavedIdentities:
         return self._secrets[is_key]
 
 
+def _files_with_identity(
+    backup: Backup, contents: Mapping[str, bytes], system_account: str, preferred_node: str
+) -> dict[str, bytes]:
+    """Return the files of the first saved node whose nats.config and symphony.config have this system account.
+
+    ``contents`` are the decrypted files of the backup. ``preferred_node`` is tried first. The result is empty if no
+    node has such files.
+    """
+    preferred_first = sorted(backup.manifest.nodes, key=lambda saved: saved.name != preferred_node)
+    for saved_node in preferred_first:
+        files: dict[str, bytes] = {file.role: contents[file.member] for file in saved_node.files}
+        if NATS in files and SYMPHONY in files and _have_identity(files, system_account):
+            return files
+    return {}
+
+
 def _have_identity(files: Mapping[str, bytes], system_account: str) -> bool:
     """Tell whether a nats.config and a symphony.config both belong to the cluster with this system account.
 
-    The symphony.config does if its JWTs name only that system account. If they name none, it must have the key of an
-    account that the nats.config preloads. Files that cannot be parsed belong to no cluster.
+    ``files`` has their contents by name. Files that cannot be parsed belong to no cluster.
     """
     try:
         nats = settings_of(files[NATS].decode())
@@ -85,6 +96,17 @@ def _have_identity(files: Mapping[str, bytes], system_account: str) -> bool:
     system_accounts = {nats.system_account.value} if nats.system_account else preloaded
     if system_account not in system_accounts:
         return False
+    return _belongs_to_cluster(symphony, system_account, preloaded)
+
+
+def _belongs_to_cluster(
+    symphony: symphony_config.ParsedSymphonyConfig, system_account: str, preloaded: set[str]
+) -> bool:
+    """Tell whether a symphony.config belongs to the cluster with this system account and these preloaded accounts.
+
+    If its JWTs name a system account, they must name only this one. If they name none, the file must have the JWT or
+    the seed of one of the ``preloaded`` accounts.
+    """
     tokens = [located.value for located in (*symphony.operators, *symphony.accounts)]
     named_system_accounts = {token.system_account for token in tokens if token.system_account}
     if named_system_accounts:

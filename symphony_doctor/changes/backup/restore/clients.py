@@ -23,12 +23,8 @@ async def read_imports(system: JetStreamClient, situation: RestoreSituation) -> 
     Such a stream names its origin only by an API prefix, and the imports show which account is behind that prefix.
     Return an index that resolves these origins. Both live and saved streams count. Raises ``RequestFailed``.
     """
-    streams: list[AnyStream] = [*situation.streams.values(), *situation.manifest.streams]
     signers = trusted_signers(situation.cluster)
-    server_count = sum(1 for node in situation.cluster.nodes if node.is_up)
-    importers = {stream.account for stream in streams if _has_external_origin(stream)}
-    # a mirror that an interrupted restore has deleted may be recorded only in the journal
-    with_unfinished_mirrors = {account for account, _ in situation.history.mirrors}
+    server_count = _count_running_nodes(situation)
 
     async def read_account(account: str) -> tuple[str, list[Any]]:
         """Return an account's key, and the imports of its newest JWT in the resolvers or in the backup."""
@@ -41,8 +37,25 @@ async def read_imports(system: JetStreamClient, situation: RestoreSituation) -> 
         newest = max(jwts, key=issued_at)
         return account, claims_of(newest)["nats"].get("imports") or []
 
-    imports = await for_each(read_account, importers | with_unfinished_mirrors)
+    imports = await for_each(read_account, _importing_accounts(situation))
     return OriginIndex(dict(imports))
+
+
+def _count_running_nodes(situation: RestoreSituation) -> int:
+    """Return the number of nodes that are up, which is how many responses a request to all servers waits for."""
+    return sum(1 for node in situation.cluster.nodes if node.is_up)
+
+
+def _importing_accounts(situation: RestoreSituation) -> set[str]:
+    """Return the keys of the accounts with a live or saved stream that mirrors or sources from another account.
+
+    An interrupted restore may have deleted a mirror, which then only the journal records. The accounts of such
+    mirrors are included too.
+    """
+    streams: list[AnyStream] = [*situation.streams.values(), *situation.manifest.streams]
+    importers = {stream.account for stream in streams if _has_external_origin(stream)}
+    with_unfinished_mirrors = {account for account, _ in situation.history.mirrors}
+    return importers | with_unfinished_mirrors
 
 
 def _has_external_origin(stream: AnyStream) -> bool:
@@ -55,17 +68,33 @@ async def client_notes(
 ) -> list[str]:
     """Return the lines of a restore's plan that name the clients to restart afterwards; none if no client is affected.
 
-    A watcher waits for the sequence after the last one that it has seen, and a restored stream can end before that.
-    The clients are found by the deliver subjects of the streams' consumers. If a system bucket changes, Symphony
-    itself needs a restart, and ``options`` are for that printed command.
+    A watcher waits for the sequence after the last one that it has seen. If it has seen 100 and the restored stream
+    ends at 80, it skips the next 20 messages. If a system bucket changes, Symphony itself needs a restart, and
+    ``options`` are for that printed command.
     """
     # this includes the streams that an unfinished earlier run has restored
     changed_streams = {step.saved.key for step in plan.streams if step.action.changes} | situation.history.unfinished
-    servers = Servers(system, sum(1 for node in situation.cluster.nodes if node.is_up))
-    deliver_subjects = _deliver_subjects(sorted(changed_streams), situation, plan)
+    notes = []
+    if reader_lines := await _list_readers(system, situation, plan, sorted(changed_streams)):
+        notes += ["Watchers miss restored keys and skip new ones. After the restore, restart:", *reader_lines]
+    if any(name in SYSTEM_BUCKETS for _, name in changed_streams):
+        restart = shell_line("symphony-doctor", "restart", *options)
+        notes += ["Symphony can have watchers and caches. After the restore, restart it:", f"  {restart}"]
+    return notes
+
+
+async def _list_readers(
+    system: JetStreamClient, situation: RestoreSituation, plan: RestorePlan, streams: list[Key]
+) -> list[str]:
+    """Return a line for each client connection that may read one of the ``streams``.
+
+    The connections are found by their subscriptions to the deliver subjects of the streams' consumers.
+    """
+    servers = Servers(system, _count_running_nodes(situation))
+    deliver_subjects = _deliver_subjects(streams, situation, plan)
 
     async def list_clients(account: str) -> list[str]:
-        """Return a line for each connection of an account that may read one of the changed streams."""
+        """Return the sorted lines for the connections of one account."""
         responses = await servers.ask(
             f"$SYS.REQ.ACCOUNT.{account}.CONNZ", dict[str, Any], subscriptions=True, limit=2**16
         )
@@ -73,15 +102,10 @@ async def client_notes(
         readers = _possible_readers(responses.values(), deliver_subjects[account])
         return sorted(_connection_line(account_name, connection) for connection in readers)
 
-    notes = []
+    lines = []
     for account_lines in await for_each(list_clients, deliver_subjects):
-        notes += account_lines
-    if notes:
-        notes.insert(0, "Watchers miss restored keys and skip new ones. After the restore, restart:")
-    if any(name in SYSTEM_BUCKETS for _, name in changed_streams):
-        restart = shell_line("symphony-doctor", "restart", *options)
-        notes += ["Symphony can have watchers and caches. After the restore, restart it:", f"  {restart}"]
-    return notes
+        lines += account_lines
+    return lines
 
 
 def _possible_readers(

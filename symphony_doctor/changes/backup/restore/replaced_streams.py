@@ -91,19 +91,34 @@ class ReplacedStreams(Struct, dict=True):
         ``is_first`` means that the stream had its name before the restore, and was not created by a client since.
         Its copy serves for a rollback, so it is also tested to load.
         """
-        key = step.saved.key
-        account, name = key
-        # the plan has promised to save this mirror, even if ``has_content`` would consider it dispensable
-        is_copy_promised = key in self.plan.mirrors and step.action is RestoreAction.REPLACE and info.state.messages
-        needs_folder = is_copy_promised or has_content(info.config, info.state.last_seq, info.state.consumer_count)
-        if not needs_folder:
-            if is_first:
-                live = await read_stream(loader.client, name)
-                definition = manifest_entry_of(account, live)
-                await self._prove(loader, definition, info)
-                self._definitions[key] = definition
-            return info.state.last_seq
+        if self._needs_folder(step, info):
+            return await self._save_to_folder(loader, step, info, is_first=is_first)
+        if is_first:
+            account, name = step.saved.key
+            live = await read_stream(loader.client, name)
+            definition = manifest_entry_of(account, live)
+            await self._prove(loader, definition, info)
+            self._definitions[step.saved.key] = definition
+        return info.state.last_seq
 
+    def _needs_folder(self, step: StreamDecision, info: StreamInfo) -> bool:
+        """Tell whether a stream must be saved to a folder before it is deleted, because it has content to lose.
+
+        A mirror can count as having no content of its own. But if the restore replaces a mirror with messages, the
+        plan has promised to save it.
+        """
+        is_replaced_mirror = step.saved.key in self.plan.mirrors and step.action is RestoreAction.REPLACE
+        if is_replaced_mirror and info.state.messages:
+            return True
+        return has_content(info.config, info.state.last_seq, info.state.consumer_count)
+
+    async def _save_to_folder(self, loader: Loader, step: StreamDecision, info: StreamInfo, *, is_first: bool) -> int:
+        """Save a live stream to a new folder beside the journal, record that folder, and return the last sequence.
+
+        With ``is_first``, this is the stream from before the restore, which a rollback would load. Its copy is
+        therefore tested to load. If the saving or the test fails, the folder is removed.
+        """
+        key = step.saved.key
         folder_name = f"{self.recorder.plan_id}-{next(self._folder_numbers)}"
         folder = self.recorder.journal.directory / "replaced" / folder_name
         try:
@@ -115,9 +130,9 @@ class ReplacedStreams(Struct, dict=True):
             shutil.rmtree(folder, ignore_errors=True)
             raise
         self.copies.setdefault(key, []).append(str(folder))
-        # PLANNED marks the copy that a rollback loads; DONE only records the folder
-        phase = journals.PLANNED if is_first else journals.DONE
-        self._record(key, phase, str(folder))
+        # a rollback loads the copy whose journal entry is PLANNED; an entry that is DONE only records the folder
+        entry_state = journals.PLANNED if is_first else journals.DONE
+        self._record(key, entry_state, str(folder))
         return copy.last_seq
 
     async def _prove(self, loader: Loader, saved: SavedStream, live: StreamInfo, *, replicas: int = 0) -> None:

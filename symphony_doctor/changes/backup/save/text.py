@@ -52,12 +52,17 @@ def missing_lines(missing: Iterable[Omission], account_names: Mapping[str, str])
         account_count = plural(len(accounts_without_credentials), "account")
         yield f"  No credentials for {account_count}: {first_few(accounts_without_credentials, 3)}"
         yield "  Use --lasting-keys, --temporary-keys, or --repair-creds FILE for each"
-    for omission in others[:_MAX_LISTED]:
+    yield from _omission_lines(others, account_names)
+
+
+def _omission_lines(omissions: list[Omission], account_names: Mapping[str, str]) -> Iterator[str]:
+    """Yield the first accounts and streams that a backup lacks, each with its reason, and the number of the rest."""
+    for omission in omissions[:_MAX_LISTED]:
         account = f"account {account_names.get(omission.account) or omission.account}"
         part = f"Stream {omission.stream} of {account}" if omission.stream else f"The {account}"
         yield from _wrapped(one_line(f"{part}: {omission.reason}"), "  ")
-    if len(others) > _MAX_LISTED:
-        yield f"  and {len(others) - _MAX_LISTED} more"
+    if len(omissions) > _MAX_LISTED:
+        yield f"  and {len(omissions) - _MAX_LISTED} more"
 
 
 def plan_document(plan: SavePlan, directory: Path, free_bytes: int, *, has_lasting_keys: bool) -> dict[str, Any]:
@@ -191,14 +196,20 @@ def _contents_table(manifest: BackupManifest, *, is_detailed: bool) -> Iterator[
     for (account_name, _), streams in sorted(streams_by_account.items()):
         label = f"{cut_middle(one_line(account_name), 20)} ({plural(len(streams), 'stream')})"
         yield _streams_row(label, streams, last_seq="")
-        if not is_detailed:
-            continue
-        for stream in streams:
-            # only a mirror in memory is saved without files
-            if stream.files:
-                yield _streams_row(f"  {one_line(stream.name)}", [stream], last_seq=f"{stream.last_seq:,}")
-        if mirrors := [stream for stream in streams if not stream.files]:
-            yield f"  and the configuration of {plural(len(mirrors), 'mirror')} in memory"
+        if is_detailed:
+            yield from _rows_of_each_stream(streams)
+
+
+def _rows_of_each_stream(streams: list[SavedStream]) -> Iterator[str]:
+    """Yield a table row for each stream that was saved with files, and then one line that counts the others.
+
+    Only a mirror in memory is saved without files: the backup has just its configuration.
+    """
+    for stream in streams:
+        if stream.files:
+            yield _streams_row(f"  {one_line(stream.name)}", [stream], last_seq=f"{stream.last_seq:,}")
+    if mirrors := [stream for stream in streams if not stream.files]:
+        yield f"  and the configuration of {plural(len(mirrors), 'mirror')} in memory"
 
 
 def _streams_row(name: str, streams: list[SavedStream], last_seq: str) -> str:
@@ -238,15 +249,19 @@ def verified_lines(backup: Backup, damaged: Mapping[str, str], gaps: Gaps) -> It
         label = f"{account_names[account] or account}/{stream}"
         yield from _wrapped(one_line(gap_warning(label, gaps[account, stream])))
     yield from (f"  {path}: {reason}" for path, reason in damaged.items())
+    yield _verdict_line(manifest, damaged, gaps)
+
+
+def _verdict_line(manifest: BackupManifest, damaged: Mapping[str, str], gaps: Gaps) -> str:
+    """Return the last line of ``backup verify``, which names the worst fault of the backup, if it has one."""
     file_count = plural(sum(1 for _ in manifest.files()), "file")
     if damaged:
-        yield f"The backup is DAMAGED: {len(damaged)} of {file_count} differ from the manifest."
-    elif not manifest.is_whole:
-        yield f"The digests of {file_count} match, but the backup is INCOMPLETE."
-    elif gaps:
-        yield f"The digests of {file_count} match, but the backup lacks data. Save a new one."
-    else:
-        yield f"The digests of {file_count} match."
+        return f"The backup is DAMAGED: {len(damaged)} of {file_count} differ from the manifest."
+    if not manifest.is_whole:
+        return f"The digests of {file_count} match, but the backup is INCOMPLETE."
+    if gaps:
+        return f"The digests of {file_count} match, but the backup lacks data. Save a new one."
+    return f"The digests of {file_count} match."
 
 
 def list_row(listed: ListedBackup, accounts: Collection[str], streams: Collection[str]) -> dict[str, Any]:
@@ -267,17 +282,21 @@ def list_row(listed: ListedBackup, accounts: Collection[str], streams: Collectio
     selected = _select_streams(manifest, accounts, streams)
     is_filtered = bool(accounts or streams)
     files = list(_files_of(selected) if is_filtered else manifest.files())
-    for file in files:
-        if not listed.backup.has(file):
-            row["state"] = "damaged"
-            row["reason"] = f"{listed.folder / file.path} is unreadable or has another size"
-            break
+    damaged_file = _first_damaged_file(listed.backup, files)
+    if damaged_file is not None:
+        row["state"] = "damaged"
+        row["reason"] = f"{listed.folder / damaged_file.path} is unreadable or has another size"
     return row | {
         "streams": len(selected),
         "messages": sum(stream.messages for stream in selected if stream.files),
         "bytes": sum(file.size for file in files),
         "has_identity": manifest.identity is not None,
     }
+
+
+def _first_damaged_file(backup: Backup, files: Iterable[SavedFile]) -> SavedFile | None:
+    """Return the first file that is unreadable or has another size than in the manifest; ``None`` if there is none."""
+    return next((file for file in files if not backup.has(file)), None)
 
 
 def _select_streams(

@@ -153,19 +153,33 @@ def _check_resolver(block: Map) -> Iterator[Problem]:
 def _resolver_conflict(settings: Mapping[str, str]) -> str | None:
     """Return why the settings of a resolver do not fit its type; ``None`` if they do. The values are texts."""
     resolver_type = settings.get("type", "").upper()
+    if resolver_type in {"MEM", "MEMORY"}:
+        return None
+    if resolver_type not in {"FULL", "CACHE"}:
+        return "resolver: expected type full, cache or memory (key in lower case)"
+    if not settings.get("dir"):
+        return "resolver: expected dir with a directory (key in lower case)"
+    if resolver_type == "FULL":
+        return _full_resolver_conflict(settings)
+    return _cache_resolver_conflict(settings)
+
+
+def _full_resolver_conflict(settings: Mapping[str, str]) -> str | None:
+    """Return why the settings do not fit a resolver of type full; ``None`` if they do."""
     has_ttl = settings.get("ttl", "0") not in {"0", "0s"}
+    if has_ttl:
+        return "resolver: type full does not support ttl"
+    allows_delete = settings.get("allow_delete") == "True"
+    if "hard_delete" in settings and not allows_delete:
+        return "resolver: hard_delete needs allow_delete"
+    return None
+
+
+def _cache_resolver_conflict(settings: Mapping[str, str]) -> str | None:
+    """Return why the settings do not fit a resolver of type cache; ``None`` if they do."""
     has_interval = settings.get("interval", "0") not in {"0", "0s"}
     allows_delete = settings.get("allow_delete") == "True"
-    has_hard_delete = "hard_delete" in settings
-    if resolver_type not in {"FULL", "CACHE", "MEM", "MEMORY"}:
-        return "resolver: expected type full, cache or memory (key in lower case)"
-    if resolver_type in {"FULL", "CACHE"} and not settings.get("dir"):
-        return "resolver: expected dir with a directory (key in lower case)"
-    if resolver_type == "FULL" and has_ttl:
-        return "resolver: type full does not support ttl"
-    if resolver_type == "FULL" and has_hard_delete and not allows_delete:
-        return "resolver: hard_delete needs allow_delete"
-    if resolver_type == "CACHE" and (has_interval or allows_delete or has_hard_delete):
+    if has_interval or allows_delete or "hard_delete" in settings:
         return "resolver: type cache does not support interval, allow_delete or hard_delete"
     return None
 
