@@ -268,7 +268,8 @@ def _verify_streams(backup: Backup, damaged: dict[str, str], *, restore_test: bo
 def _add_identity_result(document: dict[str, Any], lines: list[str], error: str) -> None:
     """Add the result of decrypting the identity to the JSON document and to the text. ``error`` is empty on success.
 
-    The first line of the text is the verdict. A success goes right below it, and a failure at the very end.
+    A success goes below the heading of the text. A failure goes to the very end, where the reader looks for the
+    verdict.
     """
     document["identity_test"] = {"passed": not error, "error": error or None}
     if error:
