@@ -9,6 +9,7 @@ import pytest
 
 from symphony_doctor.changes.backup.restore import follower_run as restore_following
 from symphony_doctor.changes.backup.restore.origins import OriginIndex
+from symphony_doctor.changes.backup.restore.sources import LastCopied
 from tests.support.made_backups import saved_stream
 
 
@@ -36,7 +37,8 @@ def test_a_source_gets_a_start_if_a_rejected_stream_can_have_moved_it_back(
     clients = MagicMock(enter_async_context=AsyncMock())
     client.stream.return_value = MagicMock(config=config, sources=(), version="")
     clients.connect.return_value.__aenter__.return_value = client
-    monkeypatch.setattr(restore_following, "last_copied", AsyncMock(side_effect=[[(3, False)], [(stored, False)]]))
+    before_and_after = [[LastCopied(sequence, has_creation_time=False)] for sequence in (3, stored)]
+    monkeypatch.setattr(restore_following, "last_copied", AsyncMock(side_effect=before_and_after))
     monkeypatch.setattr(restore_following, "remove_starts", AsyncMock())
 
     async def scenario() -> None:
