@@ -15,6 +15,7 @@ from symphony_doctor.api import (
     Kind,
     LogKind,
     Missing,
+    NatsConfig,
     Remedy,
     Seen,
     Setting,
@@ -25,7 +26,6 @@ from symphony_doctor.api import (
     groups,
 )
 from symphony_doctor.internal_api import is_refused_login, node_finding, node_of, require
-from symphony_doctor.model.configuration import NatsConfig
 
 from ..common.causes import on_same_node
 from ..common.ongoing_complaints import complaints_of_missing_routes, current_logs, ongoing_complaints
