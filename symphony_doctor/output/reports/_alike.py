@@ -64,6 +64,8 @@ def merge_node_names(texts: Sequence[str]) -> str:
 
 def one_sentence(texts: Sequence[str]) -> str:
     """Return one sentence for texts that differ only in names: ``Stream A is full; the same for streams B and C``."""
+    if len(texts) == 1:
+        return texts[0]
     has_duplicates = len(set(texts)) < len(texts)  # such as streams of one name in several accounts
     if has_duplicates:
         return with_others(texts[0], len(texts) - 1)

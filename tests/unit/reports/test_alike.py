@@ -5,6 +5,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.model.evidence import Missing, Reason
 from symphony_doctor.model.finding import Gap, Remedy, Risk, Subject
+from symphony_doctor.output.reports._alike import one_sentence
 from symphony_doctor.output.reports._problems import problems_of
 from symphony_doctor.output.reports.text.screen import to_screen
 from symphony_doctor.output.reports.timeouts import timeout_lines
@@ -78,3 +79,7 @@ def test_logs_that_time_out_share_a_line() -> None:
     timeouts = tuple(Gap(node, Missing.of(Reason.LOG_TIMED_OUT, detail=f"unit {node}")) for node in ("node1", "node2"))
     report = replace(builder.report(), timeouts=timeouts)
     assert timeout_lines(report) == ["node1, node2: their logs could not be read in time"]
+
+
+def test_a_title_of_only_control_characters_stays_empty() -> None:
+    assert one_sentence([""]) == ""
