@@ -306,3 +306,8 @@ class Snapshot(Struct, frozen=True):
     files: bool
     observations: tuple[Observation, ...]
     earlier: Sample | None = None
+
+
+def server_answers_in(observations: Iterable[Observation]) -> list[ServerAnswers]:
+    """Return the observations that are the responses of a server."""
+    return [observation for observation in observations if isinstance(observation, ServerAnswers)]

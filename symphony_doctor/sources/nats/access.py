@@ -24,7 +24,14 @@ from symphony_doctor.sources.nats.extensions import ping_extensions
 from symphony_doctor.sources.nats.finder import ServerFinder
 from symphony_doctor.sources.nats.refusals import refused_logins
 from symphony_doctor.sources.nats.services import cluster_info
-from symphony_doctor.sources.observation import ExtensionAnswers, NodeFiles, Observation, ServerAnswers, ServiceAnswer
+from symphony_doctor.sources.observation import (
+    ExtensionAnswers,
+    NodeFiles,
+    Observation,
+    ServerAnswers,
+    ServiceAnswer,
+    server_answers_in,
+)
 from symphony_doctor.sources.reading import QueryContext
 from symphony_doctor.sources.task_group import TaskGroup
 
@@ -130,7 +137,7 @@ class ServerQuery(Struct, frozen=True):
             observations = await SystemAccountQuery(
                 self.finder, user, self.reading, self.seconds, self.on_answers
             ).run()
-            answers = _server_answers(observations)
+            answers = server_answers_in(observations)
             varz_results: list[Evidence[object]] = [answer.server for answer in answers]
             refusals += refused_logins(user, answers)
             access = _system_access(user)
@@ -221,11 +228,6 @@ class ServerQuery(Struct, frozen=True):
         if not is_required and isinstance(info, Missing) and info.state is not EvidenceState.INTERRUPTED:
             info = replace(info, state=EvidenceState.NOT_ASKED)
         return [ServiceAnswer(info)]
-
-
-def _server_answers(observations: Iterable[Observation]) -> list[ServerAnswers]:
-    """Return those observations that are the answers of a server."""
-    return [observation for observation in observations if isinstance(observation, ServerAnswers)]
 
 
 def _is_given_by_operator(user: Credentials) -> bool:

@@ -51,7 +51,7 @@ from symphony_doctor.sources.node.refilled_streams import (
 )
 from symphony_doctor.sources.node.store import LARGEST_BLOCK, MAX_SAMPLED_STREAMS, META_LIMIT, block_names, unused_store
 from symphony_doctor.sources.node.stream_configs import StreamConfigReader
-from symphony_doctor.sources.observation import NodeFiles, Observation, RouteProbe, ServerAnswers
+from symphony_doctor.sources.observation import NodeFiles, Observation, RouteProbe, server_answers_in
 
 _MAX_PEERS_BYTES: Final = 64 * 1024
 _MAX_SNAPSHOT_BYTES: Final = 64 * 1024 * 1024
@@ -93,7 +93,7 @@ def is_needed(files: Iterable[NodeFiles], observations: Sequence[Observation]) -
 
 
 def _jetstream_reports(observations: Iterable[Observation]) -> list[JetStream]:
-    return [answer.jetstream.value for answer in _server_answers(observations) if isinstance(answer.jetstream, Seen)]
+    return [answer.jetstream.value for answer in server_answers_in(observations) if isinstance(answer.jetstream, Seen)]
 
 
 def _is_standalone(nodes: Sequence[NodeFiles], reports: Sequence[JetStream]) -> bool:
@@ -132,13 +132,9 @@ def _has_unreported_directory(nodes: Iterable[NodeFiles], reported: Iterable[Str
     return any((directory.account, directory.name) not in served for directory in directories)
 
 
-def _server_answers(observations: Iterable[Observation]) -> list[ServerAnswers]:
-    return [observation for observation in observations if isinstance(observation, ServerAnswers)]
-
-
 def find_unloaded_streams(observations: Iterable[Observation]) -> set[tuple[str, str]]:
     """Return the streams that the health check of any server misses, and of which no server knows a leader."""
-    answers = _server_answers(observations)
+    answers = server_answers_in(observations)
     missed = set(chain.from_iterable(missed_streams(answer.health) for answer in answers))
     for answer in answers:
         if missed and isinstance(answer.jetstream, Seen):
@@ -148,7 +144,9 @@ def find_unloaded_streams(observations: Iterable[Observation]) -> set[tuple[str,
 
 def has_no_leader(observations: Iterable[Observation]) -> bool:
     """Tell whether no server has reported a meta leader."""
-    reports = (answer.jetstream.value for answer in _server_answers(observations) if isinstance(answer.jetstream, Seen))
+    reports = (
+        answer.jetstream.value for answer in server_answers_in(observations) if isinstance(answer.jetstream, Seen)
+    )
     return not any(report.meta is not None and report.meta.leader for report in reports)
 
 
@@ -160,7 +158,7 @@ def is_unlisted(observations: Iterable[Observation]) -> bool:
     observations = list(observations)
     if _has_system_login(observations):
         return False
-    answers = _server_answers(observations)
+    answers = server_answers_in(observations)
     ids_with_streams = {answer.server_id for answer in answers if isinstance(answer.jetstream, Seen)}
     return bool(_running_server_ids(observations) - ids_with_streams)
 
@@ -173,7 +171,7 @@ def _has_system_login(observations: Iterable[Observation]) -> bool:
 
 def _running_server_ids(observations: Sequence[Observation]) -> set[str]:
     """Return the ids of the servers that have responded to a request, or have greeted on their route port."""
-    responding_ids = {answer.server_id for answer in _server_answers(observations) if answer.server_id is not None}
+    responding_ids = {answer.server_id for answer in server_answers_in(observations) if answer.server_id is not None}
     greetings = (probe.answer for probe in observations if isinstance(probe, RouteProbe))
     greeting_ids = {info.value.server_id for info in greetings if isinstance(info, Seen) and info.value.server_id}
     return responding_ids | greeting_ids
