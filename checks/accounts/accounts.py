@@ -501,9 +501,9 @@ def _invalid_jwt_finding(
     """Return the finding that some nodes refuse their JWT file of an account, with the state of each node's file.
 
     ``valid_file`` is a valid JWT of the account on another node, and the remedy pushes it to all nodes. If no valid
-    JWT is known, the operator must first read the nodes that were not read, because one of them may have it. Only
-    when all were read does the remedy do without a valid JWT. An account that has no valid JWT and that nobody uses
-    is only a warning.
+    JWT is known, the operator must first read the nodes that were not read, because one of them may have it. The
+    remedies for a lost JWT apply only after all nodes were read. For an unused account without a valid JWT, the
+    finding is a warning.
     """
     flaws = {}
     evidence = []

@@ -38,7 +38,7 @@ def with_choice_of_value(
     if usual_node is None or not difference.path:
         return finding  # there is no usual value to revert to, or no key to copy
     usual_nodes = sorted(difference.values.keys() - set(unusual_nodes))
-    # nobody is asked to copy a missing or empty value, or a secret of the cluster such as a seed or the salt
+    # do not offer to copy a missing or empty value, or a cluster secret such as a seed or the salt
     candidates = [name for name in unusual_nodes if _may_be_chosen(cluster, name, difference.path, settings)]
     changed_nodes = changed_on_purpose(cluster, file, candidates, usual_nodes)
     if not changed_nodes:

@@ -63,7 +63,7 @@ def with_trustworthy_model(cluster: Cluster, file: str, difference: SettingDiffe
     """Correct the model of a difference, which is the node to copy from, if the majority's value must not be copied.
 
     A minority wins if it has the stronger TLS, the only value that later edits have not removed, or a valid seed or
-    JWT. There is no model at all if the majority cannot start with its nats.config.
+    JWT. No node is chosen if the majority cannot start with its nats.config.
 
     ``difference`` is one setting of ``file`` whose value differs between the nodes. Its ``model`` is a node with the
     majority's value (``None`` in a tie), and its ``odd`` nodes have other values.

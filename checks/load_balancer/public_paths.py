@@ -149,7 +149,7 @@ def _judge_public_addresses(cluster: Cluster, protocol: Protocol) -> Iterator[Fi
 def _judge_public_address(cluster: Cluster, path: ClientPath, *, does_any_work: bool) -> Iterator[Finding | Gap]:
     """Report the result of connecting to one public address. A fault of its certificate takes precedence.
 
-    ``does_any_work`` tells whether some public address of the same protocol works.
+    ``does_any_work`` is true if some public address of the same protocol works.
     """
     # None if the address works, a Failure if the load balancer is at fault, and Missing if the error proves nothing
     failure = failure_of(path)

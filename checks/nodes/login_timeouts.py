@@ -128,7 +128,7 @@ def _has_logged_in(connection: ClientConnection) -> bool:
 def _are_real_clients(address: ClientAddress, timed_out: list[ClientConnection], *, has_logins: bool) -> bool:
     """Tell whether the logins that ``timed_out`` come from clients, and not from health checks, scans or the doctor.
 
-    ``has_logins`` says whether other logins from the same address have succeeded.
+    ``has_logins`` is true if other logins from the same address have succeeded.
     """
     if address.is_websocket:
         # Health checks and port scans do not open a WebSocket. The doctor does, and can time out on its own busy node.
