@@ -137,7 +137,7 @@ from symphony_doctor.safety.rollouts import with_rollout_costs
 from symphony_doctor.safety.scaled_down import DroppedPod, dropped_pods, kubectl_scale_arguments, replicas_with
 from symphony_doctor.safety.scaling import is_single_by_rule
 from symphony_doctor.safety.second_copies import second_copies
-from symphony_doctor.safety.store_damage import StoreDamage, StoreDamages
+from symphony_doctor.safety.store_damage import GROUP_NAME, StoreDamage, StoreDamages
 from symphony_doctor.safety.system_account_restart import replicas_with_gaps, uncompared_replicas
 from symphony_doctor.safety.tls_nodes import with_wrong_name
 from symphony_doctor.safety.unit_faults import UnitFault, blocking_unit_fault, unit_faults
@@ -227,6 +227,7 @@ __all__ = [
     "CATCH_UP_SECONDS",
     "DEFAULT_UI_PORT",
     "FILE_FIELDS",
+    "GROUP_NAME",
     "INTERNAL_CLIENT_CLOSED",
     "MIN_FAULT_TOLERANT",
     "NEW_CREDENTIALS",

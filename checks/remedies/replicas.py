@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import re
+from collections.abc import Sequence
+
 from msgspec.structs import replace
 from symphony_doctor.api import (
     AnyStep,
@@ -10,7 +13,6 @@ from symphony_doctor.api import (
     ClusterReplicas,
     Discard,
     Goal,
-    Iterable,
     Iterator,
     MoveAside,
     Node,
@@ -26,7 +28,7 @@ from symphony_doctor.api import (
     quorum_of,
     replicas_wanted,
 )
-from symphony_doctor.internal_api import Blocker, namespace_of, retention, with_blocker
+from symphony_doctor.internal_api import GROUP_NAME, Blocker, namespace_of, retention, timing, with_blocker
 
 from ..common.wording import account_text, listing, verb
 from .commands import (
@@ -123,7 +125,7 @@ def _remove_again(name: str) -> Iterator[AnyStep]:
 def _discard_replicas(cluster: Cluster, node: Node) -> Discard:
     """Return the declaration that a node discards its copies of all replicated streams.
 
-    That is the effect of moving its Raft logs aside: the leader of each stream then overrules the node's copy.
+    That is the effect of moving all its Raft logs aside: the leader of each stream then overrules the node's copy.
     """
     replicated = [
         stream for stream in cluster.streams if node.name in stream.listed_by and stream.config.num_replicas > 1
@@ -131,37 +133,81 @@ def _discard_replicas(cluster: Cluster, node: Node) -> Discard:
     return discard(node, (StreamKey(stream.account, stream.name) for stream in replicated))
 
 
-def fetch_again(cluster: Cluster, node: Node, streams: Iterable[Stream]) -> Remedy:
-    """Return the remedy that moves a node's Raft logs and its copies of some streams aside.
+def fetch_again(cluster: Cluster, node: Node, choices: Sequence[ReplicaChoice]) -> Remedy:
+    """Return the remedy that moves a node's diverged replicas and their Raft logs aside.
 
-    The node then fetches these streams from their leaders. Its other streams stay, also those with a single copy.
+    ``choices`` has one entry for each diverged stream. The node then fetches these streams from their leaders. Its
+    other streams stay, also those with a single copy.
     """
-    diverged_streams = tuple(streams)
+    streams = [choice.stream for choice in choices]
     store = node.store.value.path if isinstance(node.store, Seen) else node.jetstream.get().store_dir
     destination = f"{beside_store(node, store)}/diverged"
-    move_logs = MoveAside(
-        f"{store}/{node.system_account.get()}/_js_",
-        BackupLocation(destination, "/_js_"),
-        discards=_discard_replicas(cluster, node),
-    )
-    move_copies = (
-        MoveAside(
-            f"{store}/{stream.account}/streams/{stream.name}",
-            BackupLocation(destination, f"/{stream.name}-{stream.account[:8]}"),
-        )
-        for stream in diverged_streams
-    )
+    # the logs go first: an interrupted move must not leave a log without its messages
+    moves = list(_move_raft_logs(cluster, node, choices, store, destination))
+    for stream in streams:
+        if not stream.config.is_file:
+            continue  # it has no directory, and the stop drops its messages
+        backup_path = BackupLocation(destination, f"/{stream.name}-{stream.account[:8]}")
+        moves.append(MoveAside(f"{store}/{stream.account}/streams/{stream.name}", backup_path))
+    changes = list(step("2. Move its copies and their Raft logs aside", *moves, node=node.name))
+    if not all(choice.is_leader_kept for choice in choices):
+        # without its log, the node would vote even for a replica that is behind
+        changes += step("Wait until the other nodes have elected their leaders", Pause(int(timing.ELECTION)))
     return Remedy(
-        f"Move {verb(len(diverged_streams), 'the copy', 'the copies')} on {node.name} aside, and let it fetch "
-        f"{listing(dict.fromkeys(stream.name for stream in diverged_streams))} from the other nodes",
+        f"Move {verb(len(streams), 'the copy', 'the copies')} on {node.name} aside, and let it fetch "
+        f"{listing(dict.fromkeys(stream.name for stream in streams))} from the other nodes",
         while_stopped(
-            (node.name,),
-            *step("2. Move its copies and its Raft logs aside", move_logs, *move_copies, node=node.name),
-            stop=f"only {node.name}",
-            start="it. It copies the streams from the other nodes",
+            (node.name,), *changes, stop=f"only {node.name}", start="it. It copies the streams from the other nodes"
         ),
         Risk.DISRUPTIVE,
     )
+
+
+def _move_raft_logs(
+    cluster: Cluster, node: Node, choices: Sequence[ReplicaChoice], store: str, destination: str
+) -> Iterator[MoveAside]:
+    """Yield the steps that move the Raft logs of a node's diverged streams from its ``store`` to ``destination``.
+
+    The logs of its intact streams stay. A replica that has messages but no log applies the leader's recent entries a
+    second time, and a repeated purge with ``keep`` removes too many messages. All logs go only if the node may have
+    another history than the cluster, or if the Raft group of a stream is unknown.
+    """
+    raft_directory = f"{store}/{node.system_account.get()}/_js_"
+    streams = [choice.stream for choice in choices]
+    groups = {StreamKey(stream.account, stream.name): _raft_group_on(node, stream) for stream in streams}
+    are_groups_known = all(groups.values())
+    if not are_groups_known or any(_may_have_other_history(choice) for choice in choices):
+        yield MoveAside(raft_directory, BackupLocation(destination, "/_js_"), discards=_discard_replicas(cluster, node))
+        return
+    for key, group in groups.items():
+        backup_path = BackupLocation(destination, f"/{group}")
+        yield MoveAside(f"{raft_directory}/{group}", backup_path, discards=discard(node, (key,)))
+
+
+def _raft_group_on(node: Node, stream: Stream) -> str:
+    """Return the directory name of a stream's Raft log; empty if it is unknown, or if the node's store lacks it."""
+    group = stream.state.raft_group if stream.state is not None else ""
+    if not re.fullmatch(GROUP_NAME, group):
+        return ""
+    layout = node.store.value.layout if isinstance(node.store, Seen) else None
+    # the layout omits the groups of streams in memory, which have no log on disk
+    is_absent = layout is not None and stream.config.is_file and group not in layout.raft_groups
+    return "" if is_absent else group
+
+
+def _may_have_other_history(choice: ReplicaChoice) -> bool:
+    """Tell whether the diverged replicas of a stream may come from a split of the cluster's history, not from damage.
+
+    The history splits if most nodes are restored from a backup. Then the Raft logs of all streams can differ, even
+    where the messages are still equal.
+    """
+    if choice.has_purged:
+        return False
+    if choice.is_contested:
+        return True
+    newest_sequence = max(replica.last for replica in choice.kept)
+    behind = [replica for replica in choice.odd if replica.last < newest_sequence]
+    return len(behind) > len(choice.kept)
 
 
 def refill(cluster: Cluster, stream: Stream, source: Node | None = None) -> Remedy:
@@ -208,12 +254,12 @@ def rebuild(cluster: Cluster, copies: ClusterReplicas, node: Node, votes: list[R
         # A leader whose Raft log is newer than its messages sends nothing to a new replica. Scaling creates a new log,
         # so it is offered as a fallback.
         fallbacks = () if with_diverged_leader else (refill(cluster, streams[0]),)
-        return fetch_again(cluster, node, streams), *fallbacks
+        return fetch_again(cluster, node, votes), *fallbacks
     if with_diverged_leader:
         return tuple(_move_leaders(cluster, with_diverged_leader[:_MAX_REMEDIES]))
     if not _can_fetch(cluster, node):
         return ()  # scaling, too, needs a quorum of the other nodes and the system account
-    # Scaling repairs one stream at a time, and leaves the node's Raft logs of its other streams alone.
+    # Scaling repairs one stream at a time, and stops no node.
     return tuple(refill(cluster, stream) for stream in streams[:_MAX_REMEDIES])
 
 
@@ -221,7 +267,7 @@ def _can_fetch_safely(cluster: Cluster, copies: ClusterReplicas, node: Node, vot
     """Tell whether a node can discard its replicas and fetch good ones from the leaders, without losing messages.
 
     ``votes`` has a replica choice for each diverged stream, in which ``odd`` are the diverged replicas. ``copies``
-    compares the replicas of all streams, because the node also discards the Raft logs of its other streams.
+    compares the replicas of all streams, because the stop can let a diverged replica of another stream lead.
     """
     # If only this node has diverged, stopping it elects a good leader. A second diverged replica could lead instead.
     if any(not choice.is_leader_kept and len(choice.odd) > 1 for choice in votes):
@@ -230,11 +276,11 @@ def _can_fetch_safely(cluster: Cluster, copies: ClusterReplicas, node: Node, vot
     # A server that fetches an interest stream can drop the messages again, because it does not have the consumers yet.
     if any(retention.setting(stream.config, "retention") == "interest" for stream in streams):
         return False
-    return _can_fetch(cluster, node) and _can_discard_raft_logs(cluster, copies, node, streams)
+    return _can_fetch(cluster, node) and _can_spare_node(cluster, copies, node, streams)
 
 
-def _can_discard_raft_logs(cluster: Cluster, copies: ClusterReplicas, node: Node, diverged: list[Stream]) -> bool:
-    """Tell whether discarding the Raft logs of a node endangers only the ``diverged`` streams.
+def _can_spare_node(cluster: Cluster, copies: ClusterReplicas, node: Node, diverged: list[Stream]) -> bool:
+    """Tell whether no stream but the ``diverged`` ones loses messages if the other nodes overrule a node's replicas.
 
     ``copies`` compares the replicas of all streams. It reports a conflict if a discarded one has messages that would be
     lost.

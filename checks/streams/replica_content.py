@@ -70,9 +70,10 @@ def replica_diverged(cluster: Cluster) -> Iterator[Finding | Gap]:
     messages, and otherwise the minority. There a restarted server can keep acknowledged messages for 5 minutes, which
     is not reported.
 
-    By hand: let a node with all messages lead. Stop the other node, move its copy and its Raft logs aside, and start
-    it. Reapplying the configuration or restarting the node does not help. If each copy has messages of its own, decide
-    first which one stays.
+    By hand: let a node with all messages lead. Stop the other node, move its copy and the stream's Raft log aside,
+    and start it. After a restore of most nodes from a backup, move all its Raft logs aside. Reapplying the
+    configuration or restarting the node does not help. If each copy has messages of its own, decide first which one
+    stays.
 
     Verify: `nats stream info STREAM` shows every replica current, and `symphony-doctor run` shows no JS016.
     """
@@ -111,8 +112,7 @@ def _nodes_of(replicas: Iterable[ReplicaNumbers]) -> set[str]:
 
 def _discard_and_fetch(cluster: Cluster, node: Node, divergences: list[ReplicaChoice]) -> Remedy:
     """Return the remedy that lets a node fetch its diverged streams again. That loses the messages only it has."""
-    streams = (divergence.stream for divergence in divergences)
-    return replace(fetch_again(cluster, node, streams), risk=Risk.DESTRUCTIVE)
+    return replace(fetch_again(cluster, node, divergences), risk=Risk.DESTRUCTIVE)
 
 
 def _divergences_on_disk(cluster: Cluster) -> Iterator[ReplicaChoice]:

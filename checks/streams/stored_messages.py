@@ -79,8 +79,9 @@ def message_block_damaged(cluster: Cluster) -> Iterator[Finding | Gap]:
     What else it could be: the directory is a copy that was made while its server was writing. Damage in a message that
     is already removed does not affect clients yet.
 
-    By hand: stop the node, move its copy and its Raft logs aside, and start it. It fetches the stream from the other
-    nodes. Without an intact copy, write the affected keys again or restore a backup. Check the node's disk and memory.
+    By hand: stop the node, move its copy and the stream's Raft log aside, and start it. It fetches the stream from the
+    other nodes. Without an intact copy, write the affected keys again or restore a backup. Check the node's disk and
+    memory.
 
     Verify: `symphony-doctor verify STREAM` shows no JS025.
     """
@@ -143,8 +144,8 @@ def replica_content_differs(cluster: Cluster) -> Iterator[Finding | Gap]:
     What else it could be: the directories are copies from different times. A replica that is only behind is not
     reported: see JS003.
 
-    By hand: stop the node, move its copy and its Raft logs aside, and start it. If its messages have other times than
-    those of the other nodes, it has accepted writes of its own. Save these first.
+    By hand: stop the node, move its copy and the stream's Raft log aside, and start it. If its messages have other
+    times than those of the other nodes, it has accepted writes of its own. Save these first.
 
     Verify: `symphony-doctor verify STREAM` shows no JS026.
     """

@@ -35,17 +35,6 @@ async def restart_with(one, name, stop, damage=lambda: None):
     await one.lab.wait_healthy()
 
 
-def repair_repeated_purge(machine):
-    """Follow JS016 if the repair has shortened RECENT. The audit reports any other difference.
-
-    A replica without its Raft log gets the leader's recent entries again, and so repeats the purge with `keep`.
-    """
-    for finding in machine.doctor(f"run --json --select JS016 {ACCESS}").findings("JS016"):
-        assert finding["title"] == "Stream RECENT lacks messages on node2"
-        done = machine.doctor(f"fix --select JS016 --restart --yes {ACCESS}")
-        assert done.status == 0, done
-
-
 @pytest.mark.parametrize(
     ("version", "stream", "damage"),
     [(NEWEST, "LARGE", "deleted"), (OLDEST, "TAGGED", "deleted"), (OLDEST, "TAGGED", "truncated")],
@@ -71,7 +60,6 @@ def test_dl011_fault_a_server_restarts_without_messages_of_a_block(tmp_path, ver
             killed = await asyncio.to_thread(node2.sh, KILLED_AT_THE_START.format(command), check=False)
             assert killed.status == -signal.SIGKILL, killed
             await asyncio.to_thread(node2.doctor, command)
-            await asyncio.to_thread(repair_repeated_purge, node2)
             assert [one.lab.node(name).pid for name in ("node1", "node3")] == others
             await clients.until_acknowledged(one)
         repairing.expect_missed_acknowledgements(one)

@@ -18,6 +18,8 @@ import nats.errors
 import pytest
 from nats.aio.client import Client
 
+from symphony_doctor.changes.jetstream.client import JetStreamClient
+from symphony_doctor.changes.jetstream.leadership import move_leader
 from symphony_doctor.formats.nats import raft_state
 from symphony_doctor.lab import buckets, control, layout
 from symphony_doctor.lab.cluster import Lab
@@ -33,11 +35,11 @@ from tests.measure.remedies.following import follow, roots, wait_healthy
 from tests.measure.remedies.hosts import hosts
 from tests.measure.remedies.trial import diagnose
 from tests.support.background import end
-from tests.support.damaged_copies import MESSAGES, damage, fill
+from tests.support.damaged_copies import MESSAGES, damage, drop_message, fill
 from tests.support.diagnosing import Doctor
 from tests.support.fixing import Repairer
 from tests.support.program import lab_service
-from tests.support.servers import NEWEST, OLDEST, server_of
+from tests.support.servers import MIDDLE, NEWEST, OLDEST, server_of
 from tests.untidy import reading
 
 pytestmark = pytest.mark.cluster
@@ -97,6 +99,34 @@ def test_js016_fault_two_short_copies_and_one_of_them_leads(start: Callable[...,
         if is_whole(lab, "FILES"):
             break
     eventually(lambda: is_whole(lab, "FILES"), output, 30)
+
+
+@pytest.mark.drawn("version")
+@pytest.mark.parametrize("leader", ["node1", "node3"])
+@pytest.mark.parametrize("version", [OLDEST, MIDDLE, NEWEST])
+def test_the_repair_of_one_stream_does_not_repeat_the_purge_of_another(version, leader, start):
+    """A replica that starts without its Raft log applies the leader's purge again, also to the later messages."""
+    lab = start(server=server_of(version))
+    asyncio.run(fill(lab, "FILES"))
+    wait_healthy(lab)
+    asyncio.run(drop_message(lab, "node3", "FILES", MESSAGES // 2))
+
+    async def purge_and_write() -> None:
+        await fill(lab, "RECENT")
+        async with lab.client("alice") as client:
+            # a leader that stops takes a snapshot, which would hide the purge
+            assert await move_leader(JetStreamClient(client), "RECENT", to="node1", seconds=120)
+            assert await move_leader(JetStreamClient(client), "FILES", to=leader, seconds=120)
+            await buckets.request(client, "STREAM.PURGE.RECENT", {"keep": 5})
+            for _ in range(20):
+                await buckets.put(client, "RECENT.later", b"x")
+
+    asyncio.run(purge_and_write())
+    eventually(lambda: with_code(diagnose(lab), "JS016"), "no finding")
+    output = fix(lab)
+    eventually(lambda: is_whole(lab, "FILES"), output, 30)
+    assert asyncio.run(counts(lab, "RECENT")) == dict.fromkeys(NODES, 25), output
+    assert "RECENT" not in output
 
 
 @pytest.mark.parametrize(

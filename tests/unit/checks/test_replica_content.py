@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import pytest
 from msgspec.structs import replace
 
 from symphony_doctor.api import Cluster, Operation, Prediction, Seen
 from symphony_doctor.model.cluster import ONE_SAMPLE
 from symphony_doctor.model.jetstream import StreamState
+from symphony_doctor.model.steps import MoveAside
 from symphony_doctor.testing import NOW, healthy, judge
 
 from .judging import only, silent, with_streams
@@ -57,6 +59,38 @@ def test_js016_fault_two_nodes_were_restored_from_a_backup() -> None:
     assert any(each.startswith("sudo mv -T /node3/storage/jetstream/") and "_js_" in each for each in lines)
     # who has the longer copy, and has not the newest messages, is no last copy
     assert judge("DL002", OTHER_HISTORY).findings == ()
+
+
+def moved_paths(cluster: Cluster, node: str = "node3") -> list[str]:
+    """Return the last part of each path that the repair of a node moves aside."""
+    (finding,) = (each for each in judge("JS016", once(cluster)).findings if each.nodes == (node,))
+    return [step.path.rpartition("/")[2] for step in finding.remedies[0].procedure if isinstance(step, MoveAside)]
+
+
+DAMAGED = with_copies({"node1": 50, "node2": 50, "node3": 49})
+GROUP = next(stream.state.raft_group for stream in DAMAGED.streams if stream.name == BUCKET)
+
+
+def test_the_repair_of_a_damaged_replica_keeps_the_raft_logs_of_other_streams() -> None:
+    assert moved_paths(DAMAGED) == [GROUP, BUCKET]
+
+
+@pytest.mark.parametrize(
+    "cluster", [OTHER_HISTORY, with_copies({"node1": 400, "node2": 125, "node3": 125}, ago={"node1": 90})]
+)
+def test_all_raft_logs_go_if_most_nodes_may_come_from_a_backup(cluster: Cluster) -> None:
+    assert moved_paths(cluster) == ["_js_", BUCKET]
+
+
+@pytest.mark.parametrize("group", ["", "../../streams"])
+def test_a_raft_group_without_a_usable_name_is_no_part_of_a_path(group: str) -> None:
+    cluster = with_streams(DAMAGED, lambda _node, state: replace(state, raft_group=group))
+    assert moved_paths(cluster) == ["_js_", BUCKET]
+
+
+def test_a_stream_in_memory_has_no_directory_to_move() -> None:
+    cluster = with_streams(DAMAGED, lambda _node, state: replace(state, config=replace(state.config, storage="memory")))
+    assert moved_paths(cluster) == [GROUP]
 
 
 def test_a_later_repair_does_not_find_the_copies_that_an_earlier_one_moved_aside() -> None:
