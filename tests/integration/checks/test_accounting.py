@@ -401,7 +401,7 @@ async def test_js027_fault_a_stream_on_the_subjects_of_a_service(alice: Tenant) 
         assert (audit["severity"], prices["severity"]) == ("error", "warning")
         assert await asyncio.to_thread(severities_in_a_bundle, alice) == ["error", "warning"]
         before = await alice.config("STREAM.INFO.AUDIT")
-        await alice.paste(audit, "turn off")
+        await alice.paste(audit, "Turn off")
         assert await alice.config("STREAM.INFO.AUDIT") == before | {"no_ack": True}
         await alice.findings("JS027 PRICES")
         assert (await alice.client.request("cirata.extensions.reports.render", b"", timeout=WITHIN)).data == b"done"
@@ -438,7 +438,7 @@ async def test_fix_adds_a_removed_subject_only_by_choice(alice: Tenant) -> None:
         assert " 1. fixed: " in await fix(alice, "--select", finding["id"])
     assert await alice.config("STREAM.INFO.OPS") == before
     assert "restored subjects" in await undo(alice)
-    await alice.paste(finding, "add it again")
+    await alice.paste(finding, "subjects of the stream again")
     assert await alice.config("STREAM.INFO.OPS") == before
     await alice.publish("copy", 1)
     assert await alice.work("OPS", "copier", 1) == ["copy.0"]
@@ -486,7 +486,7 @@ async def test_js029_fault_mirrors_that_differ_from_their_origins(alice: Tenant)
 
     cures = {
         "KV_copy": ("keeps 5 messages that its origin KV_sessions has removed", "TTL", 0),
-        "PURGE_copy": ("keeps 3 messages that its origin PURGE has removed", "purge them", 2),
+        "PURGE_copy": ("keeps 3 messages that its origin PURGE has removed", "Purge the messages", 2),
         "DELETE_copy": ("keeps 1 message that its origin DELETE has removed", "create it again", 4),
         "GAP_copy": ("lacks 3 messages of its origin GAP", "create it again", 5),
     }
