@@ -8,6 +8,7 @@ import time
 
 import pytest
 
+from symphony_doctor.changes.backup.restore.run import RestoreExecution
 from symphony_doctor.changes.backup.save import run as saving
 from symphony_doctor.formats.nats import jwt_make, nkey
 from symphony_doctor.formats.nats.jwt import decode
@@ -186,6 +187,32 @@ def test_a_saved_jwt_that_only_seems_newer_undoes_no_revocation(start, tmp_path)
         claims["nats"]["revocations"] = {user: int(time.time())}
         await push(0)
         assert (await backup(lab, "restore", directory, *TEMPORARY)).status == 0
+        assert user in dict((await held_jwt(lab)).revocations)
+
+    asyncio.run(scenario())
+
+
+def test_a_jwt_that_is_pushed_after_the_plan_of_a_restore_stays(start, tmp_path, monkeypatch):
+    lab = start(nodes=1, user_accounts=1)
+    directory = tmp_path / "backups"
+    user = nkey.public_of_seed(nkey.create_seed(nkey.NkeyKind.USER))
+    claims = claims_of(decode(lab.keys.users[0].jwt))
+    claims["nats"]["revocations"] = {user: int(time.time())}
+    execute = RestoreExecution.execute
+
+    async def execute_after_a_push(execution):
+        jwt = jwt_make.encode(claims, lab.keys.identity.operator_signing_seed, issued_at=int(time.time()) + 1)
+        async with lab.system_client() as system:
+            await control.push_account(system, jwt, expect=1)
+        return await execute(execution)
+
+    async def scenario():
+        assert (await backup(lab, "save", directory, *LASTING)).status == 0
+        await lose_everything(lab)
+        monkeypatch.setattr(RestoreExecution, "execute", execute_after_a_push)
+        # in this process, which has the patch
+        done = await asyncio.to_thread(call, "backup", "restore", *save_words(lab, directory, *TEMPORARY)[2:])
+        assert "JWT has changed since the plan" in " ".join(done.stdout.split())
         assert user in dict((await held_jwt(lab)).revocations)
 
     asyncio.run(scenario())

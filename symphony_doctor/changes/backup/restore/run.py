@@ -167,6 +167,7 @@ class RestoreExecution(Struct, dict=True):
                 for current in resolver_reports.jwts():
                     supersedes_saved_jwt = issued_at(current) >= issued_at(jwt) and current.text != jwt.text
                     if supersedes_saved_jwt:
+                        self.result.notes.append(f"Account {name}: its JWT has changed since the plan, so it stays.")
                         return
                 await edit.push(jwt, resolver_reports.servers)
         except (JwtChangeError, *FAILURES) as error:
