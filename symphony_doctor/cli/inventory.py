@@ -310,13 +310,9 @@ def named_node(loaded_inventory: LoadedInventory | None, name: str, *, sudo: boo
     node = loaded_inventory.choice.value("nodes").get(name) if loaded_inventory is not None else None
     if loaded_inventory is None or node is None or node.dir is None or Path(name).exists():
         return new_node(name, sudo=sudo), None
-    written = node.dir
-    is_elsewhere = node.ssh is not None or is_remote(node.dir)
-    if node.ssh is not None:
-        written = f"{SCHEME}{node.ssh}{written}"
-    directory = new_node(
-        written if is_elsewhere else str(loaded_inventory.path_of(written)), sudo=sudo or bool(node.sudo)
-    )
+    path = (*loaded_inventory.choice.path("nodes"), name)
+    location = _location_of(loaded_inventory, node, node.dir, path)
+    directory = new_node(location, sudo=sudo or bool(node.sudo))
     return replace(directory, name=name), node.service
 
 

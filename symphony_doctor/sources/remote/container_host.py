@@ -111,8 +111,10 @@ def parse_container(text: str) -> tuple[ContainerHost, Path]:
         form = _KUBERNETES_FORM
         host, directory = _split_kubernetes_url(text)
     path = posixpath.normpath(f"/{unquote(directory).lstrip('/')}")
-    if path == "/" or any(ord(character) < ord(" ") for character in path):
+    if path == "/":
         raise ContainerUrlError(f"{text!r} has no directory. Expected {form}")
+    if any(ord(character) < ord(" ") for character in path):
+        raise ContainerUrlError(f"{text!r} has a control character in its directory")
     return host, Path(path)
 
 

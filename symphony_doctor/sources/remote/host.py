@@ -115,7 +115,7 @@ def parse(text: str, *, sudo: bool = False) -> tuple[SshHost, Path]:
     path = posixpath.normpath(f"/{unquote(directory).lstrip('/')}")
     has_control_character = any(ord(character) < ord(" ") for character in path)
     if has_control_character:
-        raise SshUrlError(f"{text!r} has no directory. Expected ssh://[USER@]HOST[:PORT][/DIR]")
+        raise SshUrlError(f"{text!r} has a control character in its directory")
     return host, Path(path)
 
 

@@ -236,7 +236,10 @@ def _try_password(host: SshHost, environment: Mapping[str, str], password: str) 
             timeout=_TRIAL_SECONDS,
             check=False,
         )
-    except (OSError, subprocess.TimeoutExpired):
+    except OSError as error:
+        _hosts.failures[host.url] = f"cannot run ssh: {error.strerror or error}"
+        return
+    except subprocess.TimeoutExpired:
         _hosts.failures[host.url] = f"sudo did not accept the password within {_TRIAL_SECONDS:g} s"
         return
     errors = trial.stderr.decode("utf-8", "replace")

@@ -56,7 +56,7 @@ def test_a_url_names_container_and_directory(text: str, words: str, directory: s
         ("docker://a b/d", "is not a valid container name"),
         ("docker:///d", "is not a valid container name"),
         ("docker://n1", "has no directory"),
-        ("docker://n1/a%0Ab", "has no directory"),
+        ("docker://n1/a%0Ab", "control character"),
         ("k8s://prod/symphony-0", "has no directory"),
         ("k8s://-n/symphony-0/d", "is not a valid namespace"),
         ("k8s://prod/--token=x/d", "is not a valid pod name"),

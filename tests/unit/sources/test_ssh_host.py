@@ -6,10 +6,12 @@ from pathlib import Path
 
 import pytest
 
+from symphony_doctor.cli.inventory import load_inventory, named_node
 from symphony_doctor.cli.paths import node_directories
 from symphony_doctor.common.errors import UsageError
 from symphony_doctor.model.evidence import EvidenceState
 from symphony_doctor.sources.discovery.container import AddressMap
+from symphony_doctor.sources.remote import remote_sudo
 from symphony_doctor.sources.remote import session as ssh_words
 from symphony_doctor.sources.remote.host import SshHost, SshUrlError, parse
 
@@ -46,8 +48,8 @@ def test_a_url_names_host_and_directory(text: str, host: SshHost, directory: str
         ("ssh://n2:65536/d", "is not a valid port"),
         ("ssh://n2:-p/d", "is not a valid port"),
         ("ssh://n2:/d", "is not a valid port"),
-        ("ssh://n2/a%0Ab", "has no directory"),
-        ("ssh://n2/a%00b", "has no directory"),
+        ("ssh://n2/a%0Ab", "control character"),
+        ("ssh://n2/a%00b", "control character"),
     ],
 )
 def test_what_is_no_such_url_is_refused(text: str, words: str) -> None:
@@ -125,3 +127,17 @@ def test_what_another_machine_says_to_itself_is_not_asked_here() -> None:
     # by way of loopback it is this machine, and a node's own directory is here
     assert outside.place("ssh://n3/opt", "127.0.0.1", 4222) == ("127.0.0.1", 4222)
     assert outside.place("/opt", "127.0.0.1", 4222) == ("127.0.0.1", 4222)
+
+
+def test_join_takes_the_directory_of_an_inventory_literally(tmp_path: Path) -> None:
+    inventory = tmp_path / "symphony-doctor.toml"
+    inventory.write_text('[nodes.n2]\nssh = "n2"\ndir = "/opt/a%20b"\n')
+    node, _service = named_node(load_inventory(inventory, None, none=False), "n2", sudo=False)
+    assert node.directory == Path("/opt/a%20b")
+
+
+def test_a_missing_ssh_is_not_blamed_on_the_password(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    monkeypatch.setattr(remote_sudo, "_hosts", remote_sudo._Hosts())
+    monkeypatch.setenv("PATH", str(tmp_path))
+    remote_sudo._try_password(HOST, {"PATH": str(tmp_path)}, "secret")
+    assert remote_sudo._hosts.failures[HOST.url].startswith("cannot run ssh")
