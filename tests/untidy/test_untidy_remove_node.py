@@ -87,7 +87,8 @@ def test_a_removal_stops_when_a_second_node_fails_and_continues_later(tmp_path: 
             command = commands.remove_node(one, name, "--service", service)
             async with clients.busy(one):
                 stopped = await commands.run(command)
-                assert (stopped.status, "remove the peer ..." in stopped.output) == (1, False)
+                assert stopped.status == 1
+                assert "remove the peer" not in (one.root / "journal" / "journal.jsonl").read_text()
                 assert {node.name: node.pid for node in one.lab.nodes} == before | {"node2": None, name: None}
                 assert f"Start {name} again too" in stopped.output
                 print("copies of TASKS that are left:", *(await reading.replicas(one.lab))["alice", "TASKS"])  # noqa: T201
