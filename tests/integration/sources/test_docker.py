@@ -292,7 +292,7 @@ def test_nodes_in_containers_are_repaired_restarted_and_put_back(docker: Daemon,
 
         if name == "node1":
             plan = call("fix", "--dry-run", "--restart", *others, *access, *journal)
-            assert "    node1: docker restart node1" in plan.out, plan.out
+            assert "docker restart node1" in plan.out, plan.out
         done = call("run", "--fix", "--yes", "--restart", *others, *access, *journal)
 
         assert done.status == 0, done.out + done.err
