@@ -331,14 +331,16 @@ def test_a_compose_project_is_repaired_and_restarted(docker: Daemon, origin: Pat
 
     # those of other tests listen on the same ports
     docker.docker("rm", "--force", *NODES, check=False)
-    docker.docker("compose", "-f", file, "up", "--detach")
-    wait(lambda: call("run", "--select", "RT001").status == 1, "the fault")
-    done = call("run", "--fix", "--yes", "--restart", "--journal", str(tmp_path / "journal"))
+    try:
+        docker.docker("compose", "-f", file, "up", "--detach")
+        wait(lambda: call("run", "--select", "RT001").status == 1, "the fault")
+        done = call("run", "--fix", "--yes", "--restart", "--journal", str(tmp_path / "journal"))
+    finally:
+        docker.docker("compose", "-f", file, "down")
 
     assert done.status == 0, done.out + done.err
-    assert "node2: restart" in done.err
+    assert "done: Restart node2" in done.err
     assert config.read_text() == healthy
-    docker.docker("compose", "-f", file, "down")
 
 
 @pytest.mark.skipif(COMPOSE is None, reason="needs docker-compose (COMPOSE_PROGRAMS)")
