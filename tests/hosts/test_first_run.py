@@ -259,5 +259,5 @@ def test_the_command_that_the_report_offers_repairs_the_finding(lab: HostLab, *,
             "sudo systemctl restart symphony",
         ]
         command = remedy["fix_command"].replace("CF008", finding["id"] if is_by_id else "CF008")
-        assert "node1: restart ..." in here.sh(f"{command} --yes --timeout 30s").out
+        assert "done: Restart node1" in here.sh(f"{command} --yes --timeout 30s").out
     assert here.doctor(diagnosis).report["findings"] == []

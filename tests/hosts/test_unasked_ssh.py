@@ -50,7 +50,7 @@ def test_one_run_and_one_fix_repair_a_mistake_on_another_host(lab: HostLab, logi
         offer = re.findall(r"(?:sudo )?symphony-doctor fix.*", screen)[-1]
         assert offer == ("symphony-doctor fix --ssh" if login is None else "sudo symphony-doctor fix --ssh --sudo")
         repair = operator.type(f"{offer} --timeout 30s", answers={r"\[y/N\]": "y"})
-    assert (repair.status, "node2: restart" in repair.out) == (0, True), repair.out
+    assert (repair.status, "done: Restart node2" in repair.out) == (0, True), repair.out
 
 
 def nft(lab: HostLab, node: str, rules: str) -> str:

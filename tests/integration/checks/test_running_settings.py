@@ -161,16 +161,16 @@ def test_a_restart_that_did_not_help_is_not_repeated(start_detached):
     doctor = Repairer(lab)
 
     first = repair(lab, "--service", f"sh {script} {{action}} {{directory}}")
-    assert first.stdout.count("node2: restart") == 1
+    assert first.stdout.count("done: Restart node2") == 1
     screen = " ".join(doctor.call("run", *doctor.arguments("both")).stdout.split())
     for text in (" ".join(first.stdout.split()), screen):
         assert "`fix` restarted node2 at" in text
         assert "Fix: Look for the cause in the log of node2" in text
         assert "symphony-doctor fix" not in text
-    assert "node2: restart" not in repair(lab).stdout
+    assert "done: Restart node2" not in repair(lab).stdout
 
     config.write_text(config.read_text() + "# corrected\n")
-    assert "node2: restart" in repair(lab).stdout
+    assert "done: Restart node2" in repair(lab).stdout
     assert findings(lab, "CF011") == []
 
 
