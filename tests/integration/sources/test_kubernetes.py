@@ -541,7 +541,7 @@ def test_pods_of_deployments_are_repaired(kubernetes: Kubernetes, tmp_path: Path
 
     assert done.status == 0, done.out + done.err
     assert after == pods
-    assert done.err.count(": restart ...") <= 1, f"an ignored finding causes no restart: {done.err}"
+    assert done.err.count("done: Restart ") <= 1, f"an ignored finding causes no restart: {done.err}"
     assert streams
     assert is_replicated
     assert undone.status == 0, undone.out + undone.err
