@@ -1,4 +1,4 @@
-"""The table of limits in docs/limits.md has the values of the code."""
+"""The tables of limits in the manual have the values of the code."""
 
 from __future__ import annotations
 
@@ -6,7 +6,12 @@ import re
 from importlib import import_module
 from pathlib import Path
 
-PAGE = (Path(__file__).parents[2] / "docs" / "limits.md").read_text()
+from symphony_doctor.formats.logs import journald
+from symphony_doctor.sources.logs.limits import log_limits
+from symphony_doctor.sources.request import Request
+
+DOCS = Path(__file__).parents[2] / "docs"
+PAGE = (DOCS / "limits.md").read_text()
 UNITS = {"": 1, "KiB": 2**10, "MiB": 2**20, "GiB": 2**30}
 CONSTANTS = {
     "`nats.config`, each of its includes, `symphony.config`: size": "sources.node.directory.CONFIG_LIMIT",
@@ -56,3 +61,32 @@ def test_the_limits_of_a_bundle_by_its_own_size() -> None:
     documented = [(int(size) * UNITS["MiB"], int(times)) for size, times in re.findall(r"(\d+) MiB plus (\d+)", PAGE)]
 
     assert documented == [constant("sources.archive._TOTAL"), constant("sources.archive._FILE")]
+
+
+def numbers_in_row(page: str, title: str) -> list[int]:
+    """Return the numbers in the table row that begins with a title. Sizes are in bytes."""
+    (row,) = (line for line in page.splitlines() if line.startswith(f"| {title}"))
+    return [int(number.replace(",", "")) * UNITS[unit] for number, unit in re.findall(r"(\d[\d,]*) ?(MiB|)", row)]
+
+
+def test_the_timeouts_of_reads() -> None:
+    seconds = Request().seconds
+    for title in ("the configuration of a node", "its store and account JWTs", "the monitoring requests"):
+        assert numbers_in_row(PAGE, title) == [seconds, constant("sources.deadline.LONGEST_READ")]
+    limits = log_limits(seconds, None, extends_timeout=True)
+    assert numbers_in_row(PAGE, "its log") == [limits.silent, seconds + limits.output]
+
+
+def test_how_much_of_each_log_is_read() -> None:
+    page = (DOCS / "timeline.md").read_text()
+    long, recent = journald.LONG, journald.RECENT
+    expected = {
+        "files on another host": [constant("sources.logs.files._MAX_REMOTE_HISTORY_BYTES")],
+        "journald": [journald.DAYS, long.most_entries, long.most_bytes, recent.most_entries, recent.most_bytes],
+        "a container's output": [constant("sources.logs.containers._MAX_LINES")] * 2,
+        "events of one kind": [
+            constant("formats.logs.digest._MAX_LONG_HISTORY_ENTRIES"),
+            constant("formats.logs.history.MAX_ENTRIES"),
+        ],
+    }
+    assert {title: numbers_in_row(page, title) for title in expected} == expected
