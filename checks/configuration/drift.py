@@ -259,7 +259,7 @@ def _file_difference_finding(
     difference = with_trustworthy_model(cluster, file, by_majority)
     if unread_nodes := _nodes_with_key_of_unknown_identity(cluster, difference, settings):
         remedy = Remedy(
-            f"Let the doctor read nats.config of {listing(unread_nodes)}",
+            f"Read nats.config of {listing(unread_nodes)}, to see which identity it has",
             (),
             preconditions=("Do not replace this key yet: it may belong to a separate identity",),
         )

@@ -14,7 +14,7 @@ from symphony_doctor.model.lookup import items_of, meta_view
 from symphony_doctor.model.names import format_address
 from symphony_doctor.model.quorum import quorum_of
 from symphony_doctor.model.server import Ping, Route
-from symphony_doctor.safety.node_store import StreamKey, meta_logs
+from symphony_doctor.safety.node_store import StreamKey, former_system_account, meta_logs
 from symphony_doctor.safety.prediction import Prediction
 from symphony_doctor.sources.observation import (
     SYSTEM_ANSWERS,
@@ -130,7 +130,20 @@ def _with_meta_logs(full: Snapshot, *, has_configs: bool) -> Snapshot:
             return meta
         return replace(meta, value=replace(meta.value, assignments=tuple(map(with_config, meta.value.assignments))))
 
-    return _with_metas(full, read)
+    return _with_former_system_accounts(_with_metas(full, read), cluster)
+
+
+def _with_former_system_accounts(full: Snapshot, cluster: Cluster) -> Snapshot:
+    """Add the account that has the meta group instead of the configured one. A run reads it with the meta log."""
+    former_accounts = {node.directory: former_system_account(node) for node in cluster.nodes}
+
+    def completed(each: Observation) -> Observation:
+        if not isinstance(each, NodeFiles) or isinstance(each.store, Missing):
+            return each
+        store = replace(each.store.value, former_system_account=former_accounts.get(each.directory))
+        return replace(each, store=replace(each.store, value=store))
+
+    return replace(full, observations=tuple(map(completed, full.observations)))
 
 
 def offline(full: Snapshot) -> Snapshot:

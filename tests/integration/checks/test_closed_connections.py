@@ -94,7 +94,7 @@ def test_lb012_fault_idle_timeout(start: Callable[..., Lab]) -> None:
     assert found["title"].startswith("NATS connections from 127.0.0.1")
     assert found["title"].endswith(" s of idle time")
     assert "LB012" in anonymous_codes(lab, "LB012")
-    setting = found["remedies"][1]["title"].partition(" set ")[2].partition(". ")[0]
+    setting = found["remedies"][1]["title"].partition(" set ")[2].partition(", ")[0]
     common.edit_nats_config(lab, "node1", "jetstream {", f"{setting}\nping_max: 100\njetstream {{")
     asyncio.run(lab.restart_node("node1"))
 
