@@ -19,11 +19,12 @@ from symphony_doctor.api import (
     Seen,
     Severity,
     Subject,
+    Token,
     check,
     former_system_account,
     replicas_wanted,
 )
-from symphony_doctor.internal_api import node_finding, refused_system_account, require
+from symphony_doctor.internal_api import items_of, node_finding, refused_system_account, require
 
 from ..common.causes import DIVIDED, of_same_account, on_same_node
 from ..common.wording import account_text, listing
@@ -80,7 +81,11 @@ def _ordinary_accounts(cluster: Cluster, system_accounts: Mapping[str, Seen[str]
     a system account.
     """
     system_keys = {seen.value for seen in system_accounts.values()} | set(map(former_system_account, cluster.nodes))
-    system_names = {account.name for account in cluster.accounts if account.key in system_keys and account.name}
+    tokens = [account.token for account in cluster.accounts]
+    # a system account that no server has loaded yet is only in nats.config
+    preloaded = chain.from_iterable(items_of(node.preload) for node in cluster.nodes)
+    tokens += (entry.token for entry in preloaded if isinstance(entry.token, Token))
+    system_names = {token.name for token in tokens if token.subject in system_keys and token.name}
     return [
         account for account in cluster.accounts if account.key not in system_keys and account.name not in system_names
     ]

@@ -44,7 +44,16 @@ from symphony_doctor.api import (
     plural,
     reported_accounts,
 )
-from symphony_doctor.internal_api import EntryKind, by_key, items_of, node_finding, node_of, one_sample, require
+from symphony_doctor.internal_api import (
+    EntryKind,
+    by_key,
+    identity_in,
+    items_of,
+    node_finding,
+    node_of,
+    one_sample,
+    require,
+)
 
 from ..common.causes import AT_RISK, DIVIDED, of_same_account, on_same_node
 from ..common.trust import account_flaw, validity
@@ -127,13 +136,15 @@ def _orphans_despite_unread_nodes(
 ) -> Iterator[Finding]:
     """Report orphaned account data cautiously, because a node that was not read may have the JWT of the account.
 
-    An account to which the meta group has assigned a stream is not reported. Deleting the streams of an account is
-    advised only if a resolver shows that the account was deleted.
+    An account is not reported if the meta group has assigned a stream to it, or if a symphony.config names it. Deleting
+    the streams of an account is advised only if a resolver shows that the account was deleted.
     """
     with_assigned_streams = {stream.account for stream in cluster.streams if stream.assigned}
     if not with_assigned_streams:
         return  # the log of the meta group shows no streams at all, so it cannot tell which accounts are in use
-    for account, finding in _orphan_findings(cluster, stores, known_accounts | with_assigned_streams):
+    identities = filter(None, (identity_in(node, "symphony.config") for node in cluster.nodes))
+    in_use = with_assigned_streams.union(*(identity.accounts for identity in identities))
+    for account, finding in _orphan_findings(cluster, stores, known_accounts | in_use):
         if _deleted_jwt(cluster, account) is not None:
             yield finding
         else:

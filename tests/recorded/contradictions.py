@@ -66,6 +66,7 @@ _ABOUT_ALL = re.compile(
 )
 _LOOKS = re.compile(r"(Check|Compare|Find|Look|Read|Show|Wait|Do not|Run `?symphony-doctor)\b")
 """The titles of remedies without steps that change nothing."""
+_SHARED_OBJECT = re.compile(r"Edit keys? .*? of (?:ConfigMap|Secret) ")
 _HARMLESS = (steps.Wait, steps.Pause, steps.OkToStop)
 _PEERS = {peer_id(name): name for name in (f"node{number}" for number in range(1, 10))}
 _READING = {"run", "why", "timeline", "verify", "streams", "ok-to-stop", "probe"}
@@ -121,8 +122,11 @@ def _changes(remedy: Remedy, names: dict[str, str]) -> Iterator[tuple[str, str, 
         return  # `fix` gets the full view, and applies the remedy of that
     if not remedy.procedure and not remedy.refused_action and not _LOOKS.match(remedy.title):
         yield remedy.action or " ".join(remedy.title.split()[:2]), "", ""
+    edits_shared_object = _SHARED_OBJECT.match(remedy.title)
     for step in remedy.procedure:
-        yield from _changes_of_step(step, names)
+        for what, node, name in _changes_of_step(step, names):
+            # the step names any one of the pods that mount the object
+            yield what, "" if edits_shared_object and what == "edit" else node, name
     if remedy.title.startswith("Reissue"):
         yield "reissue", "", ""  # its steps are those that push any JWT
 

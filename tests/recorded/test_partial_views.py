@@ -41,6 +41,8 @@ UNDECIDABLE = {
     ("js037_fault_on_a_running_and_on_a_stopped_node", ("offline", "as recorded, no logs")): {"JS037"},
     # only the routes of the servers show that the host which the operator calls "third" is node3
     ("dead-host-under-another-name", "seed"): {"JS003"},
+    # the logs have the deletions; only the stores or the servers show that the streams were restored since
+    ("dl001_fault_a_reload_has_switched_jetstream_off", "seed, no store"): {"DL006"},
     # a peer that is in the routes and does not respond is down, unless the other nodes no longer list it
     ("rt005_fault_route_to_a_removed_node", "seed, only 2"): {"QU002", "RT003", "JS003"},
 }

@@ -16,6 +16,7 @@ from symphony_doctor.diagnosis.engine.mute import mute
 from symphony_doctor.diagnosis.engine.overview import overview_of
 from symphony_doctor.diagnosis.engine.pending_edits import with_pending_edits
 from symphony_doctor.diagnosis.engine.rebuilds import with_rebuilds
+from symphony_doctor.diagnosis.engine.replaced_identity import without_repairs_for_wrong_identity
 from symphony_doctor.diagnosis.engine.run import DEADLINE, CheckOutcome
 from symphony_doctor.diagnosis.engine.safeguard import safeguard
 from symphony_doctor.diagnosis.engine.shared_files import merge_shared_files, name_shared_files
@@ -134,7 +135,9 @@ def _findings_with_safe_remedies(
     findings = with_rebuilds(explain(outcomes), newest_sample)
     codes_protecting_data = {outcome.check.code for outcome in outcomes if outcome.check.protects_data}
     codes_repairing_start = {outcome.check.code for outcome in outcomes if outcome.check.repairs_start}
-    return safeguard(name_shared_files(findings, cluster), newest_sample, codes_protecting_data, codes_repairing_start)
+    findings = name_shared_files(findings, cluster)
+    findings = safeguard(findings, newest_sample, codes_protecting_data, codes_repairing_start)
+    return without_repairs_for_wrong_identity(findings)
 
 
 def _with_rendered_remedies(report: Report, renderer: RemedyRenderer) -> Report:
