@@ -11,6 +11,7 @@ from collections.abc import Iterable
 import pytest
 from msgspec.structs import replace
 
+from symphony_doctor.model.steps import Edit, Move
 from symphony_doctor.sources.bundle import read_bundle
 from symphony_doctor.sources.observation import Snapshot
 from tests.support.recordings import FULLEST, Recording, recording, recordings
@@ -94,6 +95,16 @@ def test_the_comparison_finds_each_difference() -> None:
     claim = replace(first, finding=replace(first.finding, detail="No node has it."))
     partial = Diagnosis((claim,), missing.marks, missing.down, frozenset({"node3"}))
     assert [words for _, words in contradictions(partial, missing)] == ['claims "no node"']
+
+
+@pytest.mark.parametrize("view", ["offline", "seed, no accounts", "seed, no store"])
+def test_no_remedy_changes_the_only_node_with_the_right_identity(view: str) -> None:
+    full = snapshot(recording("checks/id008_fault_one_node_has_the_right_files"), "ID008-found")
+    for evidence in (full, dict(views(full))[view]):
+        remedies = [remedy for each in Diagnosis.of(evidence).findings for remedy in each.finding.remedies]
+        edited = {step.node for remedy in remedies for step in remedy.procedure if isinstance(step, Edit | Move)}
+        assert remedies
+        assert "node3" not in edited
 
 
 @pytest.mark.thorough

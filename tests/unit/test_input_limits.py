@@ -79,7 +79,8 @@ def test_the_timeouts_of_reads() -> None:
 
 def test_how_much_of_each_log_is_read() -> None:
     page = (DOCS / "timeline.md").read_text()
-    long, recent = journald.LONG, journald.RECENT
+    long = journald.LONG
+    recent = journald.RECENT
     expected = {
         "files on another host": [constant("sources.logs.files._MAX_REMOTE_HISTORY_BYTES")],
         "journald": [journald.DAYS, long.most_entries, long.most_bytes, recent.most_entries, recent.most_bytes],

@@ -135,9 +135,9 @@ def _findings_with_safe_remedies(
     findings = with_rebuilds(explain(outcomes), newest_sample)
     codes_protecting_data = {outcome.check.code for outcome in outcomes if outcome.check.protects_data}
     codes_repairing_start = {outcome.check.code for outcome in outcomes if outcome.check.repairs_start}
-    findings = name_shared_files(findings, cluster)
-    findings = safeguard(findings, newest_sample, codes_protecting_data, codes_repairing_start)
-    return without_repairs_for_wrong_identity(findings)
+    named_findings = name_shared_files(findings, cluster)
+    safe_findings = safeguard(named_findings, newest_sample, codes_protecting_data, codes_repairing_start)
+    return without_repairs_for_wrong_identity(safe_findings)
 
 
 def _with_rendered_remedies(report: Report, renderer: RemedyRenderer) -> Report:
