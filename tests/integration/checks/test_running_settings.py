@@ -215,12 +215,12 @@ def test_js040_fault_a_lower_limit_keeps_all_servers_from_loading_a_stream(start
     assert by_code["JS040"]["nodes"] == ["node1", "node2", "node3"]
     assert "insufficient storage resources" in by_code["JS040"]["detail"]
     assert (by_code["JS040"]["cause"][:5], by_code["SV004"]["cause"][:5]) == ("CF003", "JS040")
-    assert ": restart" not in repair(lab).stdout
+    assert "done: Restart" not in repair(lab).stdout
 
     for node in lab.nodes:
         edit_nats_config(lab, node.name, "max_file: 100MB", "max_file: 1GB")
     output = repair(lab).stdout
-    assert re.findall(r"(node.): restart \.", output) == ["node2", "node3", "node1"]
+    assert re.findall(r"done: Restart (node.)", output) == ["node2", "node3", "node1"]
     # the new Raft log lacks the messages that node1 has missed
     for offered in re.findall(r"fix --select (JS016-\w+)", output)[:1]:
         assert repair(lab, "--select", offered).returncode == 0
