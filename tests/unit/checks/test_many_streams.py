@@ -76,7 +76,8 @@ def test_a_node_that_gets_another_store_keeps_every_single_copy(tree: Tree, keys
 
 def test_every_diverged_copy_is_moved_aside_with_the_raft_logs(tree: Tree, keys: Keys) -> None:
     cluster = tree.cluster()
-    assert_covers(cluster, replicas.fetch_again(cluster, node_of(cluster, "node2"), cluster.streams), keys, "mv -T")
+    choices = [ReplicaChoice(stream, kept=(), odd=(), leader="", is_contested=True) for stream in cluster.streams]
+    assert_covers(cluster, replicas.fetch_again(cluster, node_of(cluster, "node2"), choices), keys, "mv -T")
 
 
 def test_every_stream_of_a_vanished_store_is_backed_up(tree: Tree, keys: Keys) -> None:
