@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from symphony_doctor.checks.remedies import backups, identities, replacing, replicas, stores, vanished
 
-from symphony_doctor.api import Cluster, Remedy, StreamKey
+from symphony_doctor.api import Cluster, Remedy, ReplicaChoice, StreamKey
 from symphony_doctor.legacy.commands import with_procedure
 from symphony_doctor.remedies.render import RemedyRenderer
 from symphony_doctor.testing import USER
