@@ -27,7 +27,7 @@ def without_repairs_for_wrong_identity(findings: Sequence[ReportedFinding]) -> t
 
 
 def _doubts_identity_in_files(item: ReportedFinding) -> bool:
-    """Tell whether a finding says that files have the wrong identity, or cannot say which of two is the right one."""
+    """Return whether a finding reports a wrong identity in the files, or two identities with no known correct one."""
     if item.code == "ID004":
         return all(map(_changes_nothing, item.finding.remedies))
     return item.code == "ID008"
