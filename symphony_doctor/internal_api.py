@@ -130,6 +130,7 @@ from symphony_doctor.safety.node_store import (
     held_by,
     is_store_link_or_mount,
     meta_logs,
+    stored_replicated_streams,
 )
 from symphony_doctor.safety.only_copies import DataPlacement, OnlyCopy, lost_with
 from symphony_doctor.safety.removal import MIN_FAULT_TOLERANT
@@ -379,6 +380,7 @@ __all__ = [
     "store_in_use",
     "store_sharers",
     "stored_peers",
+    "stored_replicated_streams",
     "stored_subjects",
     "timing",
     "tls_protections",

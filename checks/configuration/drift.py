@@ -261,7 +261,7 @@ def _file_difference_finding(
         remedy = Remedy(
             f"Read nats.config of {listing(unread_nodes)}, to see which identity it has",
             (),
-            preconditions=("Do not replace this key yet: it may belong to a separate identity",),
+            preconditions=("Do not replace this value yet: it may belong to a separate identity",),
         )
         return _difference_finding(cluster, file, difference, file_paths, remedy)
     remedy = _align_remedy(file, difference, settings)
@@ -286,10 +286,10 @@ def _file_difference_finding(
 def _nodes_with_key_of_unknown_identity(
     cluster: Cluster, difference: SettingDifference, settings: Settings
 ) -> list[str]:
-    """Return the nodes that differ from the others in a seed or another key, and whose nats.config was not read.
+    """Return the deviating nodes that also differ in a seed or another key, and whose nats.config was not read.
 
-    Without nats.config, the identity of a node is unknown. Its key may belong to a separate identity, and an operator
-    who overwrites the key by hand would keep no copy of it.
+    Without nats.config, the identity of a node is unknown. Its file may belong to a separate identity, and an operator
+    who overwrites a secret by hand would keep no copy of it.
     """
     names = []
     for node in cluster.nodes:
@@ -301,8 +301,13 @@ def _nodes_with_key_of_unknown_identity(
 
 
 def _differs_in_key(cluster: Cluster, node_name: str, difference: SettingDifference, settings: Settings) -> bool:
-    """Tell whether the value that a node has for the differing setting is a seed or another cryptographic key."""
-    differing_settings = (setting for setting in settings.get(node_name, ()) if setting.path == difference.path)
+    """Tell whether a node has a seed or another cryptographic key that differs: this setting, or any other."""
+    model_values = {setting.path: setting.shown for setting in settings.get(difference.model or "", ())}
+    differing_settings = (
+        setting
+        for setting in settings.get(node_name, ())
+        if setting.path == difference.path or model_values.get(setting.path, setting.shown) != setting.shown
+    )
     return any(is_key(cluster, node_name, setting) for setting in differing_settings)
 
 

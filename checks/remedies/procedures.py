@@ -17,12 +17,11 @@ from symphony_doctor.api import (
     Iterable,
     Nats,
     Node,
-    StreamConfig,
     StreamKey,
     held_streams,
     on_each,
 )
-from symphony_doctor.internal_api import items_of, node_of
+from symphony_doctor.internal_api import node_of
 
 from ..common.wording import short_key
 from .commands import (
@@ -97,16 +96,6 @@ def while_stopped(
         *on_each(nodes, *step(f"3. Start {start or name_or_count(nodes)}", PREPARED_START)),
         *step(f"4. Wait until the cluster is healthy{wait}", WAIT),
     )
-
-
-def stored_replicated_streams(nodes: Iterable[Node]) -> dict[StreamKey, StreamConfig]:
-    """Return the streams with several replicas on the disks of some nodes, each with its configuration."""
-    configs = {}
-    for node in nodes:
-        for directory in items_of(node.stream_directories):
-            if directory.config is not None and directory.config.num_replicas > 1:
-                configs[StreamKey(directory.account, directory.name)] = directory.config
-    return configs
 
 
 def name_or_count(names: tuple[str, ...]) -> str:

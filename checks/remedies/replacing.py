@@ -21,7 +21,7 @@ from symphony_doctor.api import (
     held_streams,
     on_each,
 )
-from symphony_doctor.internal_api import awaits_copy, held_by, is_absent, node_of
+from symphony_doctor.internal_api import awaits_copy, held_by, is_absent, node_of, stored_replicated_streams
 
 from ..common.wording import listing
 from .commands import (
@@ -45,7 +45,7 @@ from .paths import (
     store_backup_path,
     stream_directories,
 )
-from .procedures import step, stored_replicated_streams, while_stopped
+from .procedures import step, while_stopped
 
 
 def has_all_replicated_streams(cluster: Cluster, name: str) -> bool:

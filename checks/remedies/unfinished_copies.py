@@ -6,11 +6,10 @@ from collections.abc import Iterator, Sequence
 
 from msgspec.structs import replace
 from symphony_doctor.api import Cluster, Node, Remedy, Risk, held_streams
-from symphony_doctor.internal_api import held_by, remove_file
+from symphony_doctor.internal_api import held_by, remove_file, stored_replicated_streams
 
 from ..common.wording import listing
 from .paths import marker_of, move_marker_aside
-from .procedures import stored_replicated_streams
 from .replacing import copy_storage
 
 

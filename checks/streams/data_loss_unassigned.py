@@ -44,6 +44,7 @@ from symphony_doctor.internal_api import (
     node_finding,
     node_of,
     require,
+    stored_replicated_streams,
 )
 
 from ..common.causes import on_same_node
@@ -61,7 +62,6 @@ from ..remedies.identities import (
     share_identity,
     source_of,
 )
-from ..remedies.procedures import stored_replicated_streams
 from ..remedies.replaced_identity import move_meta_group, restore_identity
 from ..remedies.restoring import is_saved, restore_from_backup
 from ..remedies.settings import rejoin, restore_in_file

@@ -34,12 +34,11 @@ from symphony_doctor.api import (
     known,
     plural,
 )
-from symphony_doctor.internal_api import doctor_command, items_of, node_finding, one_sample
+from symphony_doctor.internal_api import doctor_command, items_of, node_finding, one_sample, stored_replicated_streams
 
 from ..common.causes import DIVIDED, FULL_DISK, anywhere
 from ..common.unread import unread
 from ..common.wording import by_server_name, listing, verb
-from ..remedies.procedures import stored_replicated_streams
 from ..remedies.replicas import rebuild
 from ..remedies.restoring import restore_from_backup
 

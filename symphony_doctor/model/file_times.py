@@ -58,10 +58,16 @@ def started_at(node: Node) -> float | None:
 def is_written_since_start(cluster: Cluster, node: Node, file: str) -> bool | None:
     """Tell whether a file is newer than the running instance; ``None`` if the two times cannot be compared."""
     written = written_at(node, file)
+    # a time in the future comes from another clock, such as that of a file server
+    if written is not None and written > cluster.observed_at + clock_offset(node) + _MAX_UNMEASURED_SKEW_SECONDS:
+        return None
+    return has_later_time_than_start(node, file)
+
+
+def has_later_time_than_start(node: Node, file: str) -> bool | None:
+    """Tell whether the time of a file is after the start of the running instance; ``None`` if either is unknown."""
+    written = written_at(node, file)
     started = started_at(node)
     if written is None or started is None:
-        return None
-    # a time in the future comes from another clock, such as that of a file server
-    if written > cluster.observed_at + clock_offset(node) + _MAX_UNMEASURED_SKEW_SECONDS:
         return None
     return written > started + _ROUNDING_SECONDS

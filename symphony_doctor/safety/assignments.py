@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from functools import cached_property
+from itertools import chain
 
 from msgspec.structs import astuple
 
@@ -23,6 +24,7 @@ from symphony_doctor.safety.node_store import (
     held_streams,
     meta_logs,
     meta_store,
+    stored_replicated_streams,
     will_be_clustered,
 )
 
@@ -46,7 +48,8 @@ class Assignments:
             newest = newest_by_system_account.get(store.system_account)
             if newest is None or store.index > newest.index:
                 newest_by_system_account[store.system_account] = store
-        is_known = bool(newest_by_system_account) or self._all_report_streams or self._no_store_has_meta_group
+        has_no_meta_group = self._no_store_has_meta_group or self._is_jetstream_off_everywhere
+        is_known = bool(newest_by_system_account) or self._all_report_streams or has_no_meta_group
         if not is_known:
             return None
         return assignments_in(*newest_by_system_account.values()) | self._live_assignments()
@@ -55,6 +58,14 @@ class Assignments:
     def _all_report_streams(self) -> bool:
         """Tell whether the server of every node has responded to the request for its streams."""
         return all(isinstance(node.jetstream, Seen) for node in self._cluster.nodes)
+
+    @cached_property
+    def _is_jetstream_off_everywhere(self) -> bool:
+        """Tell whether all servers run without JetStream. A reload that switches it off erases the meta group."""
+        return all(
+            node.is_up and isinstance(node.jetstream_enabled, Seen) and not node.jetstream_enabled.value
+            for node in self._cluster.nodes
+        )
 
     @cached_property
     def _no_store_has_meta_group(self) -> bool:
@@ -92,6 +103,19 @@ class Assignments:
             at_risk = [key for key in keys if key not in untrusted]
             streams_by_node[node.name] = tuple(sorted(at_risk, key=astuple))
         return {name: streams for name, streams in streams_by_node.items() if streams}
+
+    def unassigned_at_start(self, name: str) -> tuple[StreamKey, ...]:
+        """Return the streams that the named node would delete at its next start, for lack of an assignment.
+
+        If the meta group has no assignment at all, a node whose store was not read is assumed to have replicas of the
+        replicated streams in the other stores.
+        """
+        node = self._cluster.node(name)
+        has_unread_store = node is not None and isinstance(node.store, Missing) and not node.store.is_absence
+        if not has_unread_store or self.assignments != {}:
+            return self.unassigned.get(name, ())
+        on_other_nodes = set(chain.from_iterable(self.unassigned.values()))
+        return tuple(sorted(on_other_nodes.intersection(stored_replicated_streams(self._cluster.nodes)), key=astuple))
 
     @cached_property
     def _nodes_by_peer(self) -> Mapping[str, Node]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Final
 
 from msgspec import Struct
@@ -13,7 +14,7 @@ from symphony_doctor.model.effective import configured_system_account
 from symphony_doctor.model.evidence import Missing, Seen
 from symphony_doctor.model.identity import Token
 from symphony_doctor.model.instance import DeniedData
-from symphony_doctor.model.jetstream import Assignment, MetaStore, Store, StreamState, UnusedStore
+from symphony_doctor.model.jetstream import Assignment, MetaStore, Store, StreamConfig, StreamState, UnusedStore
 from symphony_doctor.model.lookup import is_healthy, items_of, reported_streams
 from symphony_doctor.model.raft import peer_id
 from symphony_doctor.safety.next_start import store_in_use
@@ -404,6 +405,16 @@ def _normalize_path(path: str) -> str:
         elif part not in {"", "."}:
             parts.append(part)
     return "/".join(parts)
+
+
+def stored_replicated_streams(nodes: Iterable[Node]) -> dict[StreamKey, StreamConfig]:
+    """Return the streams with several replicas on the disks of some nodes, each with its configuration."""
+    configs = {}
+    for node in nodes:
+        for directory in items_of(node.stream_directories):
+            if directory.config is not None and directory.config.num_replicas > 1:
+                configs[StreamKey(directory.account, directory.name)] = directory.config
+    return configs
 
 
 def meta_store(node: Node) -> Seen[MetaStore] | Missing:

@@ -44,6 +44,12 @@ UNDECIDABLE = {
     ("dead-host-under-another-name", "seed"): {"JS003"},
     # the logs have the deletions; only the stores or the servers show that the streams were restored since
     ("dl001_fault_a_reload_has_switched_jetstream_off", "seed, no store"): {"DL006"},
+    # only the other nodes and the stores show that no node has the meta group any more
+    ("dl001_fault_a_reload_has_switched_jetstream_off", ("offline, only", "seed, no store")): {"CF002", "AC006"},
+    # only the account JWTs show that the servers do not trust the owners of the streams
+    ("id009_fault_all_servers_have_started_with_files_that_were_corrected_since-newest", "as recorded, no accounts"): {
+        "DL001"
+    },
     # a peer that is in the routes and does not respond is down, unless the other nodes no longer list it
     ("rt005_fault_route_to_a_removed_node", "seed, only 2"): {"QU002", "RT003", "JS003"},
 }

@@ -13,6 +13,7 @@ from symphony_doctor.diagnosis.assemble.scope import RunScope
 from symphony_doctor.model import timing
 from symphony_doctor.model.cluster import Node
 from symphony_doctor.model.evidence import Evidence, EvidenceState, Missing, Reason, Seen
+from symphony_doctor.model.file_times import has_later_time_than_start
 from symphony_doctor.model.log import Log
 from symphony_doctor.model.lookup import meta_view
 from symphony_doctor.model.raft import peer_id
@@ -155,9 +156,20 @@ def server_state_of(
         return inconclusive
     if down_without_process is not None and not _hangs(failures):
         return down_without_process
+    if not route_probes and _may_listen_on_former_port(node):
+        detail = "its process runs, but the client port in nats.config may have changed since its start"
+        return Missing.of(Reason.NO_CONNECTION, detail=detail)
     return _state_by_failures(
         node, route_probes, scope, are_routes_unknown=are_routes_unknown, does_any_server_answer=does_any_server_answer
     )
+
+
+def _may_listen_on_former_port(node: Node) -> bool:
+    """Tell whether a process runs with an older nats.config, and the client port in the present one is closed."""
+    is_refused = isinstance(node.greeting, Missing) and node.greeting.reason is Reason.REFUSED
+    if not is_refused or not node.has_process or _down_if_log_ends_fatally(node):
+        return False
+    return bool(has_later_time_than_start(node, "nats.config"))
 
 
 def _state_by_log_alone(node: Node, scope: RunScope) -> Evidence[Running]:
