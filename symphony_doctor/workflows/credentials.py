@@ -8,11 +8,13 @@ from symphony_doctor.changes.join.text import wrapped
 from symphony_doctor.changes.session import system_key
 from symphony_doctor.changes.session.access import endpoints_of, temporary_user
 from symphony_doctor.changes.session.session import ChangeSession
-from symphony_doctor.changes.session.system_access import PUSH_ONLY, adding_key, plan_key
+from symphony_doctor.changes.session.system_access import PUSH_ONLY, KeyPlan, adding_key, plan_key
 from symphony_doctor.common.errors import NotDoneError
+from symphony_doctor.model import timing
 from symphony_doctor.model.action import Access, Refusal, RepairRefused
 from symphony_doctor.model.command import doctor_command
 from symphony_doctor.model.keys import system_account
+from symphony_doctor.safety.gate import Gate
 from symphony_doctor.sources.nats.own_users import USER_INFO, UserSigner
 from symphony_doctor.workflows.access_step import refusal_with_next_command
 
@@ -68,7 +70,7 @@ async def _add_key(session: ChangeSession, account: str) -> str | None:
     """
     key = await system_key.find(session.access, session.cluster, session.request.seconds)
     servers_with_key = await key.accepting()
-    plan = PUSH_ONLY if servers_with_key else plan_key(session.cluster, session.access, session.shells)
+    plan = PUSH_ONLY if servers_with_key else await plan_key_after_catch_up(session)
     if isinstance(plan, Refusal):
         raise RepairRefused(refusal_with_next_command(session, plan))
     lines = ["symphony.config has no seed of the system account. Plan, once for the cluster:"]
@@ -79,3 +81,23 @@ async def _add_key(session: ChangeSession, account: str) -> str | None:
         return None
     async with session.change() as change, adding_key(change, plan):
         return await session.access.signer(account, session.cluster)
+
+
+async def plan_key_after_catch_up(session: ChangeSession) -> KeyPlan | Refusal:
+    """Plan the restart that loads the key. If a replica that is behind may prevent it, wait briefly for that replica.
+
+    While clients write, a single sample can show a healthy replica as behind.
+    """
+
+    def plan() -> KeyPlan | Refusal:
+        return plan_key(session.cluster, session.access, session.shells)
+
+    first_plan = plan()
+    gate = Gate(session.cluster, is_preview=True)
+    may_catch_up = any(gate.stopping((node.name,)).needs_second_sample for node in session.cluster.nodes)
+    if not isinstance(first_plan, Refusal) or not may_catch_up:
+        return first_plan
+    await session.wait_for(
+        lambda _report: not isinstance(plan(), Refusal), timing.ELECTION_ROUND, goal="for a replica to catch up"
+    )
+    return plan()

@@ -19,10 +19,10 @@ async def kill_and_repeat(one, machine, command):
     """Run a command that restarts its own node. Kill it while that is down, then run it to its end."""
     async with clients.busy(one):
         killed = await asyncio.to_thread(machine.sh, KILLED_AT_THE_START.format(command), check=False)
-        assert killed.status == -signal.SIGKILL, killed
+        assert killed.status == -signal.SIGKILL, killed.out + killed.err
         assert machine.sh("systemctl is-active --quiet symphony", check=False).status != 0
         done = await asyncio.to_thread(machine.doctor, command)
-        assert done.status == 0, done
+        assert done.status == 0, done.out + done.err
         await clients.until_acknowledged(one)
 
 
