@@ -52,7 +52,7 @@ from ..common.handshakes import handshake_cause
 from ..common.ongoing_complaints import complaints_of_missing_routes
 from ..common.route_targets import disconnected_nodes, host_of, is_connected
 from ..common.trust import renew, validity
-from ..common.unread import find_out, read_first
+from ..common.unread import find_out, read_first, unread
 from ..common.wording import listing, side_by_side, verb
 from ..remedies.commands import RESTART, copy_key, edit, restart
 
@@ -173,7 +173,8 @@ def _findings_from_logs(cluster: Cluster) -> Iterator[Finding]:
 def _one_sided(cluster: Cluster, uses_tls: dict[str, Seen[bool]]) -> Iterator[Finding]:
     """Report a cluster in which only some nodes use TLS for routes.
 
-    The first remedy always turns TLS on, even if most nodes do not use it. To turn it off is the last resort.
+    The first remedy always turns TLS on, even if most nodes do not use it. To turn it off is the last resort, once
+    all files were read.
     """
     with_tls = tuple(sorted(node for node, seen in uses_tls.items() if seen.value))
     without_tls = tuple(sorted(node for node, seen in uses_tls.items() if not seen.value))
@@ -190,6 +191,8 @@ def _one_sided(cluster: Cluster, uses_tls: dict[str, Seen[bool]]) -> Iterator[Fi
         is_last_resort=True,
         restarts_by_hand=with_tls,
     )
+    # the files may show that the peers can supply what a node lacks
+    last_resorts = () if unread(cluster, Kind.NATS_CONFIG) else (disable_tls,)
     states = {node: _describe_tls_mode(uses_tls=seen.value) for node, seen in uses_tls.items()}
     yield node_finding(
         title=title,
@@ -197,7 +200,7 @@ def _one_sided(cluster: Cluster, uses_tls: dict[str, Seen[bool]]) -> Iterator[Fi
         subject=Subject("cluster", "route TLS"),
         nodes=sorted(nodes),
         evidence=side_by_side(uses_tls, states, _describe_tls_mode(uses_tls=is_tls_usual)),
-        remedies=(_enable_tls(cluster, without_tls), disable_tls),
+        remedies=(_enable_tls(cluster, without_tls), *last_resorts),
     )
 
 

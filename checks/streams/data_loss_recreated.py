@@ -78,9 +78,15 @@ def _finding(cluster: Cluster, node: Node, streams: tuple[StreamKey, ...]) -> Fi
     began = time_text(store.began_at)
     # possible copies: another store of the node, a restore point, a store that was moved aside, or an unmounted disk
     may_have_copy = bool(store.unused or store.restore_points or store.replaced or store.unmounted)
-    outcome = "are not in it" if may_have_copy else "are lost"
+    counted_streams = plural(len(streams), "stream")
+    if may_have_copy:
+        title = f"{counted_streams} with one replica came back empty on {node.name}"
+        outcome = "are not in it"
+    else:
+        title = f"{node.name} lost the only replica of {counted_streams}, which came back empty"
+        outcome = "are lost"
     return node_finding(
-        title=f"{node.name} lost the only replica of {plural(len(streams), 'stream')}, which came back empty",
+        title=title,
         detail=f"Its store is new since {began}. Any earlier messages of {stream_names(streams)} {outcome}.",
         nodes=(node.name,),
         evidence=stream_evidence(node.name, store.path, f"messages from before {began}", streams),

@@ -85,7 +85,7 @@ def _replace_volume(cluster: Cluster, node: Node, pod: Pod, *, is_only_deleted_c
     if can_others_refill:
         wait_until_in_sync = Wait(Goal.CURRENT.value, minutes=10)
         return Remedy(
-            "Delete the pod while all replicas are in sync. It gets a new volume, and copies them from the others",
+            "Delete the pod while all replicas are in sync, so that it copies them to a new volume",
             (wait_until_in_sync, Run((*kubectl, "delete", f"pod/{pod.name}")), wait_until_in_sync),
             Risk.DISRUPTIVE,
             preconditions=(f"Get the system account with {doctor_command('credentials')}, and save a backup",),

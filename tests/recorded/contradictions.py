@@ -87,13 +87,18 @@ def contradictions(partial: Diagnosis, full: Diagnosis) -> Iterator[tuple[Report
     advised |= {("edit", node, "") for what, node, _ in advised if what == "edit"}
     # only its own files show why a node is down: "start it and check its log" is how a person finds that out
     advised |= {("start", names[name], "") for name in partial.unread if names[name] in full.down}
+    # to derive the files of a node again includes any edit of them
+    derived_nodes = {node for what, node, _ in advised if what == "deriveconfiguration"}
     problems = [each for each in full.findings if each.severity > Severity.INFO]
     for each in partial.findings:
         finding = each.finding
         alike = [other for other in full.findings if other.code == each.code]
         same = [other for other in alike if other.finding.subject == finding.subject] or alike
         changes = {change for remedy in finding.remedies for change in _changes(remedy, names)}
-        if further := changes - advised:
+        edits_of_derived = {
+            (what, node, key) for what, node, key in changes if what == "edit" and node in derived_nodes
+        }
+        if further := changes - advised - edits_of_derived:
             yield each, f"advises {sorted(further)}"
         for words in _claims(finding).difference(*(_claims(other.finding) for other in same)) if partial.unread else ():
             yield each, f'claims "{words}"'

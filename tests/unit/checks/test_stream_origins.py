@@ -90,6 +90,17 @@ def test_dl010_restores_only_a_backup_from_before_the_loss(saved_at: float, dire
     assert only("DL010", cluster).remedies[0].lines[0].split()[3] == directory
 
 
+def test_dl010_claims_no_loss_while_a_disk_with_the_messages_may_only_be_unmounted(tmp_path: Path) -> None:
+    cluster = with_single_replica(tmp_path).cluster()
+    nodes = tuple(
+        replace(node, store=replace(node.store, value=replace(node.store.get(), unmounted="/data")))
+        for node in cluster.nodes
+    )
+    finding = only("DL010", replace(cluster, nodes=nodes))
+    assert "lost" not in finding.title + finding.detail
+    assert finding.claims == ()
+
+
 def test_dl010_absent() -> None:
     """No stream is older than its store."""
     assert silent("DL010", healthy())
