@@ -147,7 +147,10 @@ def _converse(process: subprocess.Popen[bytes], answers: Mapping[str, str], dead
     assert process.stdout is not None
     output = b""
     answered = 0
-    while select.select([process.stdout], [], [], max(0, deadline - time.monotonic()))[0]:
+    # unlike select(), poll() accepts the high descriptors of a process with many clients
+    readable = select.poll()
+    readable.register(process.stdout, select.POLLIN)
+    while readable.poll(max(0, deadline - time.monotonic()) * 1000):
         if not (chunk := os.read(process.stdout.fileno(), 65536)):
             return _plain(output)
         output += chunk
