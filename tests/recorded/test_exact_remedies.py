@@ -11,6 +11,7 @@ from symphony_doctor.changes.repairs.actions.accounts import push
 from symphony_doctor.diagnosis.engine.diagnose import diagnose
 from symphony_doctor.model.action import Refusal
 from symphony_doctor.model.cluster import Cluster
+from symphony_doctor.model.container_files import SAME_IN_CHART
 from symphony_doctor.model.evidence import NOT_ASKED, Seen
 from symphony_doctor.model.finding import Remedy
 from symphony_doctor.model.steps import Doctor, Edit, Nats, Stop
@@ -52,6 +53,8 @@ def changes_file_or_jwt(remedy: Remedy) -> bool:
     steps = remedy.procedure
     files = (file for each in steps if isinstance(each, Edit) for file in each.files)
     words = (word for each in steps if isinstance(each, Nats) and each.changes for word in each.words)
+    if SAME_IN_CHART in remedy.notes:
+        return False  # `fix` changes no ConfigMap or Secret
     is_procedure = any(isinstance(each, Stop) for each in steps)
     return not is_procedure and any(re.search(r"\.config$|\.CLAIMS\.|\.ACCOUNT\.PURGE", it) for it in (*files, *words))
 
