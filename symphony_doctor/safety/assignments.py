@@ -104,7 +104,7 @@ class Assignments:
             streams_by_node[node.name] = tuple(sorted(at_risk, key=astuple))
         return {name: streams for name, streams in streams_by_node.items() if streams}
 
-    def unassigned_at_start(self, name: str) -> tuple[StreamKey, ...]:
+    def _unassigned_at_start(self, name: str) -> tuple[StreamKey, ...]:
         """Return the streams that the named node would delete at its next start, for lack of an assignment.
 
         If the meta group has no assignment at all, a node whose store was not read is assumed to have replicas of the

@@ -268,7 +268,7 @@ class Prediction(WholeCopies):
         node = self._cluster.node(name)
         if node is not None:
             yield from self._losses_from_files(node)
-        if unassigned := self.unassigned_at_start(name):
+        if unassigned := self._unassigned_at_start(name):
             yield PredictedLoss(name, Danger.UNASSIGNED, unassigned)
         if name in self.store_changes:
             yield PredictedLoss(name, Danger.STORE_CHANGE, ())
