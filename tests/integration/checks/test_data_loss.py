@@ -153,7 +153,7 @@ def test_js013_fault_no_node_starts_from_a_former_store_without_a_meta_group(
     finally:
         started = [(store / lab.keys.identity.system.key).exists() for store in former]
         call("lab", "down", "--dir", lab.root)
-    assert ("; changed jetstream.store_dir in nats.config" in done.stdout) == has_meta_group, done.stdout + done.stderr
+    assert ("fixed: Set store_dir to its former value" in done.stdout) == has_meta_group, done.stdout + done.stderr
     assert ("Fix: Save " in done.stdout) != has_meta_group, done.stdout
     # a server that starts from a store gives it a meta group
     assert started == [has_meta_group] * len(NODES)
