@@ -8,12 +8,16 @@ from typing import Final
 
 from msgspec import Struct
 
+from symphony_doctor.model import timing
 from symphony_doctor.model.action import ActionStep
 from symphony_doctor.model.command import Operation
 from symphony_doctor.model.finding import Causes
 
 UNNUMBERED: Final = "STEP"
 """Stands for the step id in the name of a backup. Planned steps are compared, so they cannot contain the id."""
+
+MAX_SUSPENSION_SECONDS: Final = 2 * timing.ELECTION
+"""How long an empty voter is suspended at most: for the elections, and as long again for resuming the other servers."""
 
 
 class Permit(StrEnum):
@@ -51,6 +55,8 @@ class PlannedRestart(Struct, frozen=True):
     operation: Operation = Operation.RESTART
     consequences: tuple[str, ...] = ()
     """the effects of the rollout that Kubernetes continues once the node is back"""
+    empty_voters: tuple[str, ...] = ()
+    """the running servers that are suspended during the elections after this server is resumed"""
 
     @property
     def is_possible(self) -> bool:

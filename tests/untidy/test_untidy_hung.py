@@ -10,8 +10,9 @@ from pathlib import Path
 
 import pytest
 
+from symphony_doctor.lab import control
 from tests.support.program import lab_service
-from tests.support.servers import NEWEST, server_of
+from tests.support.servers import MIDDLE, NEWEST, OLDEST, server_of
 from tests.untidy import audit, clients, commands, repairing, site
 from tests.untidy.site import Site
 
@@ -28,24 +29,68 @@ async def _suspend(one: Site) -> list[int]:
     return [node.pid for node in one.lab.nodes]
 
 
+def _is_suspended(one: Site, name: str) -> bool:
+    return "T (stopped)" in Path(f"/proc/{one.lab.node(name).pid}/status").read_text()
+
+
 def test_suspended_servers_keep_their_memory_if_fix_is_killed(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with site.running(tmp_path / "lab", nodes=3, single=site.AS_JOINED) as one:
             command = commands.fix(one, "--select", "QU", "--restart", "--service", lab_service(one.root))
-            status = Path(f"/proc/{one.lab.node(HUNG[0]).pid}/status")
 
             async def first_resumption() -> None:
-                while "T (stopped)" in await asyncio.to_thread(status.read_text):  # noqa: ASYNC110 - another process
+                while _is_suspended(one, HUNG[0]):  # noqa: ASYNC110 - another process
                     await asyncio.sleep(0.001)
 
             async with clients.busy(one):
                 processes = await _suspend(one)
-                assert (await commands.run(command, stop_when=first_resumption)).status == -signal.SIGKILL
+                killed = await commands.run(command, stop_when=first_resumption)
+                assert killed.status == -signal.SIGKILL
+                assert "node1 is suspended" not in killed.output, "it has kept its memory"
                 done = await commands.run(command)
                 assert "--yes-destructive" not in done.output
                 # beside a majority that runs again, the last one may be restarted
                 assert [node.pid for node in one.lab.nodes][:2] == processes[:2], done.output
                 await clients.until_acknowledged(one)
+            assert await audit.after_change(one) == []
+
+    asyncio.run(scenario())
+
+
+@pytest.mark.parametrize(("version", "is_killed"), [(OLDEST, False), (MIDDLE, True), (NEWEST, False)])
+def test_a_restarted_server_does_not_elect_the_suspended_one_that_is_behind(tmp_path, version, is_killed) -> None:
+    behind, ahead = HUNG
+
+    async def scenario() -> None:
+        async with site.running(tmp_path / "lab", nodes=3, single=site.AS_JOINED, server=server_of(version)) as one:
+            command = commands.fix(one, "--select", "QU", "--restart", "--service", lab_service(one.root))
+            await audit.expect_losses_in_memory(one)
+            repairing.expect_missed_acknowledgements(one)
+            processes = [one.lab.node(name).pid for name in HUNG]
+
+            async def first_resumption() -> None:
+                while _is_suspended(one, behind):  # noqa: ASYNC110 - another process
+                    await asyncio.sleep(0.01)
+                assert _is_suspended(one, "node1")
+
+            async def complaint_about_suspension() -> str | None:
+                return "node1 is still suspended" if _is_suspended(one, "node1") else None
+
+            async with clients.busy(one):
+                os.kill(one.lab.node(behind).pid, signal.SIGSTOP)
+                await clients.until_acknowledged(one, 100)
+                os.kill(one.lab.node(ahead).pid, signal.SIGSTOP)
+                await one.lab.stop_node("node1", kill=True)
+                await one.lab.start_node("node1")
+
+                resumption = asyncio.create_task(first_resumption())
+                first = await commands.run(command, stop_when=(lambda: resumption) if is_killed else None)
+                assert "node1 is suspended" in first.output
+                await resumption
+                assert first.status == (-signal.SIGKILL if is_killed else 0)
+                await control.until(complaint_about_suspension, within=90)
+                await clients.until_acknowledged(one)
+            assert [one.lab.node(name).pid for name in HUNG] == processes
             assert await audit.after_change(one) == []
 
     asyncio.run(scenario())

@@ -1,4 +1,4 @@
-"""The processes of a node's host: whether its server has ended or is suspended, and why a started one has exited."""
+"""The processes of a node's host: whether its server has ended, and why a started one has exited."""
 
 from __future__ import annotations
 
@@ -26,14 +26,6 @@ cd /proc && QUOTING_STYLE=literal ls -ln self/fd [0-9]*/fd 2>/dev/null | awk '
 while read -r pid; do [ ! "$pid/root$folder" -ef "$folder" ] || echo "$pid"; done
 """
 """Prints the processes that write to $1, or below it. A container can have other files under the same path."""
-
-_RESUME: Final = r"""
-for file in $(grep -lsE '^[0-9]+ \((symphony|nats-server)\) T ' /proc/[0-9]*/stat); do
-  process=${file%/stat}
-  if [ "$process/cwd" -ef "$1" ] && kill -CONT "${process#/proc/}"; then echo resumed; fi
-done
-"""
-"""Continues the suspended servers that work in the directory $1."""
 
 _LISTENERS: Final = "cat /proc/net/tcp /proc/net/tcp6 2>/dev/null | awk '$4 == \"0A\" { print $2 }'"
 
@@ -113,14 +105,6 @@ async def _port_in_use(shell: NodeShell, resources: ServerResources) -> int | No
             if port == int(hex_port, 16) and _is_address_of(host, hex_address):
                 return port
     return None
-
-
-async def resume(shell: NodeShell) -> bool:
-    """Let the server of a node go on if a signal has suspended it, as Ctrl-Z does. Return whether that was so."""
-    try:
-        return bool(await shell.run(_RESUME, shell.data_path("."), what="resume its server"))
-    except NodeFailed:
-        return False
 
 
 async def _writers(shell: NodeShell, path: str) -> list[str]:

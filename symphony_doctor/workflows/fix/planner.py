@@ -28,6 +28,7 @@ from symphony_doctor.model.keys import has_system_key, system_account
 from symphony_doctor.model.plan import Permit, PlannedRestart, PlannedStep, RefusedStep, RepairPlan
 from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.model.steps import ChangeOwner
+from symphony_doctor.safety.empty_voters import empty_voters
 from symphony_doctor.safety.gate import AcceptedRisks, Gate, GateRefusal, RefusalKind
 from symphony_doctor.safety.rollouts import rollout_after_start
 from symphony_doctor.safety.scaled_down import dropped_pods
@@ -513,6 +514,7 @@ class Planner:
             return PlannedRestart(name, command, refusal=terms.remaining_refusals[0])
         if not command:
             return PlannedRestart(name, command)
+        voters = empty_voters(self._gate.cluster) if terms.lost_unless_resumed else []
         return PlannedRestart(
             name,
             command,
@@ -522,6 +524,7 @@ class Planner:
             losses_unless_resumed=terms.lost_unless_resumed,
             # the effects of a stalled Kubernetes rollout, which continues once this node is back
             consequences=rollout_after_start(self._gate.cluster, name),
+            empty_voters=tuple(voter for voter in voters if voter in self._shells),
         )
 
     def _restart_terms(

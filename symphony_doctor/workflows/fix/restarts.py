@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Collection, Iterable, Iterator, Sequence
+from contextlib import AsyncExitStack
 from typing import Final
 
-from symphony_doctor.changes.nodes.processes import resume
+from symphony_doctor.changes.nodes.suspension import resume, suspended
 from symphony_doctor.changes.repairs.plan import first_remedy
 from symphony_doctor.changes.session.restarter import Restarter, RestartFailed
 from symphony_doctor.changes.session.runner.step import ChangeStep, ChecklistLine, StepKey
@@ -19,7 +20,7 @@ from symphony_doctor.model.command import Operation, confirmation
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.lookup import hangs, node_of
 from symphony_doctor.model.offers import node_options
-from symphony_doctor.model.plan import PlannedRestart, PlannedStep, StepOutcome, StepVerdict
+from symphony_doctor.model.plan import MAX_SUSPENSION_SECONDS, PlannedRestart, PlannedStep, StepOutcome, StepVerdict
 from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.model.stateful_sets import pod_awaited_before
 from symphony_doctor.model.steps import AnyStep, OkToStop, Resume, Wait
@@ -254,13 +255,31 @@ class ResumeServers(ChangeStep):
     async def apply(self, change: ConfirmedChange) -> Sequence[ChecklistLine]:
         """Resume the suspended processes. The others get no line, because their restart follows."""
         session = change.session
-        resumed = [name for name in self._names if await resume(session.shells[name])]
+        resumed = await self._resume_without_empty_voters(session)
         self._restarts.restarted.update(resumed)
         if resumed:
             # its routes and its leaders are gone, which would look like reasons for a restart
             await asyncio.sleep(timing.ELECTION_TIMEOUT_MAX)
             await session.wait_for(lambda report: due_restarts(report, ()).keys().isdisjoint(resumed), timing.ELECTION)
         return [ChecklistLine(restart_keys(name), f"Resume the suspended process of {name}") for name in resumed]
+
+    async def _resume_without_empty_voters(self, session: ChangeSession) -> list[str]:
+        """Resume the servers, and keep the empty voters of the plan out of their elections. Return the resumed ones."""
+        voters = sorted({voter for restart in self._restarts.confirmed for voter in restart.empty_voters})
+        suspended_voters = []
+        async with AsyncExitStack() as suspensions:
+            for voter in voters:
+                if await suspensions.enter_async_context(suspended(session.shells[voter], MAX_SUSPENSION_SECONDS)):
+                    suspended_voters.append(voter)
+                else:
+                    session.dialogue.warn(f"{voter} cannot be suspended. Streams in memory may lose recent messages")
+            # all at once, because a server that goes on alone wins with any other vote
+            results = await asyncio.gather(*(resume(session.shells[name]) for name in self._names))
+            resumed = [name for name, is_resumed in zip(self._names, results, strict=True) if is_resumed]
+            if suspended_voters and len(resumed) >= session.cluster.majority:
+                async with session.dialogue.waiting(f"for the elections without {listing(suspended_voters)}"):
+                    await asyncio.sleep(timing.ELECTION)
+        return resumed
 
 
 class RestartForRepair(ChangeStep):

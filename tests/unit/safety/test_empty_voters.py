@@ -1,0 +1,100 @@
+"""Which running servers are kept out of the elections of resumed ones, and how."""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+from msgspec.structs import replace
+
+from symphony_doctor.api import NOT_ASKED, Cluster, Seen
+from symphony_doctor.changes.nodes.shell import NodeShell
+from symphony_doctor.changes.nodes.suspension import suspended
+from symphony_doctor.lab import control
+from symphony_doctor.safety.empty_voters import empty_voters
+from symphony_doctor.sources.request import NodeDirectory
+from symphony_doctor.testing import changed, healthy
+from tests.unit.held_streams import NODES, cache, holding, stream
+
+
+def with_absent(cluster: Cluster, *names: str, hangs: bool = True) -> Cluster:
+    for name in names:
+        running = Seen(replace(cluster.node(name).running.get(), up=False, hangs=hangs), "INFO")
+        cluster = changed(cluster, name, running=running, jetstream=NOT_ASKED, streams=NOT_ASKED)
+    return cluster
+
+
+def test_an_empty_replica_beside_a_hung_majority_must_not_vote():
+    assert empty_voters(with_absent(cache(100, node1=0), "node2", "node3")) == ["node1"]
+
+
+@pytest.mark.parametrize(
+    "cluster",
+    [
+        with_absent(cache(100), "node2", "node3"),
+        with_absent(cache(100, node1=0), "node2"),
+        with_absent(cache(100, node1=0), "node2", "node3", hangs=False),
+        with_absent(holding(healthy(), stream("ORDERS", NODES, 1, 100)), "node2", "node3"),
+    ],
+    ids=["it has its messages", "a minority hangs", "the others have ended", "a stream on disk"],
+)
+def test_other_servers_may_vote(cluster):
+    assert empty_voters(cluster) == []
+
+
+@pytest.fixture
+def shell(tmp_path):
+    (tmp_path / "node1").mkdir()
+    return NodeShell("node1", NodeDirectory(tmp_path / "node1"), {"PATH": "/usr/bin:/bin"}, "true {action}")
+
+
+@pytest.fixture
+def server(tmp_path, shell):
+    """Yield the PID of a process that has the name and the working directory of a server."""
+    if not Path("/proc/self/stat").exists():
+        pytest.skip("servers are found through /proc")
+    program = shutil.copy("/bin/sh", tmp_path / "nats-server")
+    with subprocess.Popen([program, "-c", "read -r line"], cwd=tmp_path / "node1", stdin=subprocess.PIPE) as process:
+        yield process.pid
+        process.kill()
+
+
+async def until_state(pid: int, state: str) -> None:
+    async def complaint() -> str | None:
+        status = await asyncio.to_thread(Path(f"/proc/{pid}/stat").read_text)
+        return None if f") {state} " in status else status
+
+    await control.until(complaint, within=30)
+
+
+def test_a_server_goes_on_after_a_block_that_fails(shell, server):
+    async def fail_during_suspension() -> None:
+        async with suspended(shell, 600) as is_suspended:
+            assert is_suspended
+            await until_state(server, "T")
+            raise TimeoutError
+
+    with pytest.raises(TimeoutError):
+        asyncio.run(fail_during_suspension())
+    asyncio.run(until_state(server, "S"))
+
+
+def test_a_server_goes_on_by_itself_if_the_block_does_not_end(shell, server):
+    async def scenario() -> None:
+        async with suspended(shell, 0.2) as is_suspended:
+            assert is_suspended
+            await until_state(server, "S")
+
+    asyncio.run(scenario())
+
+
+def test_the_server_of_another_directory_is_not_suspended(tmp_path, server):
+    async def scenario() -> None:
+        async with suspended(NodeShell("node2", NodeDirectory(tmp_path), {"PATH": "/usr/bin:/bin"}, ""), 600) as result:
+            assert not result
+            await until_state(server, "S")
+
+    asyncio.run(scenario())
