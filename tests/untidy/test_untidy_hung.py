@@ -12,7 +12,7 @@ import pytest
 
 from symphony_doctor.lab import control
 from tests.support.program import lab_service
-from tests.support.servers import MIDDLE, NEWEST, OLDEST, server_of
+from tests.support.servers import MIDDLE, NEWEST, OLDEST, last_patch_of, server_of
 from tests.untidy import audit, clients, commands, repairing, site
 from tests.untidy.site import Site
 
@@ -57,7 +57,7 @@ def test_suspended_servers_keep_their_memory_if_fix_is_killed(tmp_path: Path) ->
     asyncio.run(scenario())
 
 
-@pytest.mark.parametrize(("version", "is_killed"), [(OLDEST, False), (MIDDLE, True), (NEWEST, False)])
+@pytest.mark.parametrize(("version", "is_killed"), [(last_patch_of(OLDEST), False), (MIDDLE, True), (NEWEST, False)])
 def test_a_restarted_server_does_not_elect_the_suspended_one_that_is_behind(tmp_path, version, is_killed) -> None:
     behind, ahead = HUNG
 
@@ -80,8 +80,8 @@ def test_a_restarted_server_does_not_elect_the_suspended_one_that_is_behind(tmp_
                 os.kill(one.lab.node(behind).pid, signal.SIGSTOP)
                 await clients.until_acknowledged(one, 100)
                 os.kill(one.lab.node(ahead).pid, signal.SIGSTOP)
-                await one.lab.stop_node("node1", kill=True)
-                await one.lab.start_node("node1")
+                # not killed: the servers would then lose the streams that were just moved there (docs/limits.md)
+                await one.lab.restart_node("node1")
 
                 resumption = asyncio.create_task(first_resumption())
                 first = await commands.run(command, stop_when=(lambda: resumption) if is_killed else None)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import AsyncExitStack
+from itertools import chain
 from typing import Final
 
 from symphony_doctor.changes.nodes.suspension import resume, suspended
@@ -265,10 +266,10 @@ class ResumeServers(ChangeStep):
 
     async def _resume_without_empty_voters(self, session: ChangeSession) -> list[str]:
         """Resume the servers, and keep the empty voters of the plan out of their elections. Return the resumed ones."""
-        voters = sorted({voter for restart in self._restarts.confirmed for voter in restart.empty_voters})
+        voters = set(chain.from_iterable(restart.empty_voters for restart in self._restarts.confirmed))
         suspended_voters = []
         async with AsyncExitStack() as suspensions:
-            for voter in voters:
+            for voter in sorted(voters):
                 if await suspensions.enter_async_context(suspended(session.shells[voter], MAX_SUSPENSION_SECONDS)):
                     suspended_voters.append(voter)
                 else:
