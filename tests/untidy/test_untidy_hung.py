@@ -68,8 +68,8 @@ def test_a_restarted_server_does_not_elect_the_suspended_one_that_is_behind(tmp_
             repairing.expect_missed_acknowledgements(one)
             processes = [one.lab.node(name).pid for name in HUNG]
 
-            async def first_resumption() -> None:
-                while _is_suspended(one, behind):  # noqa: ASYNC110 - another process
+            async def both_resumptions() -> None:
+                while any(_is_suspended(one, name) for name in HUNG):  # noqa: ASYNC110 - another process
                     await asyncio.sleep(0.01)
                 assert _is_suspended(one, "node1")
 
@@ -83,7 +83,7 @@ def test_a_restarted_server_does_not_elect_the_suspended_one_that_is_behind(tmp_
                 # not killed: the servers would then lose the streams that were just moved there (docs/limits.md)
                 await one.lab.restart_node("node1")
 
-                resumption = asyncio.create_task(first_resumption())
+                resumption = asyncio.create_task(both_resumptions())
                 first = await commands.run(command, stop_when=(lambda: resumption) if is_killed else None)
                 assert "node1 is suspended" in first.output
                 await resumption
