@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from symphony_doctor.lab import control
+from tests.hosts.repairing import offered_fix
 from tests.support.program import lab_service
 from tests.support.servers import MIDDLE, NEWEST, OLDEST, last_patch_of, server_of
 from tests.untidy import audit, clients, commands, repairing, site
@@ -94,6 +95,24 @@ def test_a_restarted_server_does_not_elect_the_suspended_one_that_is_behind(tmp_
             assert await audit.after_change(one) == []
 
     asyncio.run(scenario())
+
+
+def test_the_offered_repair_suspends_a_restarted_server_through_ssh(tmp_path: Path) -> None:
+    async def scenario() -> None:
+        await audit.expect_losses_in_memory(one)
+        async with clients.busy(one):
+            await clients.until_acknowledged(one)
+            for name in ("node1", "node3"):
+                one.lab[name].sh("systemctl kill --signal=STOP symphony")
+            await asyncio.to_thread(one.lab["node2"].sh, "systemctl restart symphony")
+            command = await asyncio.to_thread(offered_fix, one.lab)
+            done = await asyncio.to_thread(one.lab["node1"].doctor, f"{command} --yes")
+            assert "for the elections without node2" in done.out + done.err, done.out + done.err
+            await clients.until_acknowledged(one)
+        assert await audit.after_change(one) == []
+
+    with site.on_hosts(tmp_path, single=site.AS_JOINED) as one:
+        asyncio.run(scenario())
 
 
 def test_servers_that_cannot_be_resumed_restart_only_after_a_confirmation(tmp_path: Path) -> None:
