@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Final
 
+from symphony_doctor.changes.jetstream.errors import FAILURES
 from symphony_doctor.changes.nodes.shell import NodeFailed, NodeShell
 from symphony_doctor.changes.session import journal as journals
 from symphony_doctor.changes.session.restarter import (
@@ -18,7 +20,7 @@ from symphony_doctor.changes.session.restarter import (
     wrong_service_advice,
 )
 from symphony_doctor.changes.session.runner.record import STARTING, PlanRecord
-from symphony_doctor.changes.session.runner.step import ChangeStep, ChecklistLine
+from symphony_doctor.changes.session.runner.step import ChangeStep, ChecklistLine, RollbackLine, Setback
 from symphony_doctor.changes.session.session import ChangeSession, ConfirmedChange, GateRefused
 from symphony_doctor.changes.session.system_access import KeyAddition, KeyPlan, adding_key
 from symphony_doctor.model.cluster import Cluster
@@ -188,6 +190,13 @@ class PrepareSystemKey(ChangeStep):
     async def apply(self, change: ConfirmedChange) -> None:  # noqa: ARG002 - the addition has the session
         """Schedule the key for the next start of its node."""
         await self.addition.begin()
+
+    async def undo(self, change: ConfirmedChange, setback: Setback) -> Sequence[RollbackLine]:  # noqa: ARG002 - the addition has the session
+        """Push a key that was written, or remove it if only a node that is cut off has it. The addition prints that."""
+        # a failure must not keep the stopped nodes from being started again
+        with suppress(*FAILURES):
+            await self.addition.finish()
+        return ()
 
     def close(self) -> None:
         """Keep a start after this plan from adding the key."""
