@@ -104,3 +104,8 @@ class Instance(Struct, frozen=True):
     """``None`` without root, without a unit, or if the unit starts a wrapper"""
     overrides: tuple[Override, ...] = ()
     """the options of its running process that replace settings of nats.config"""
+    is_program_replaced: bool = False
+    """the file of the running program was replaced or removed since the start, or the unit now starts another one"""
+    open_store: str = ""
+    """the JetStream directory in which the server has files open, as it sees that path, without symbolic links. It
+    follows a directory that was renamed. Empty if unknown: an idle server can close all these files"""

@@ -147,7 +147,7 @@ def is_directory(path: Path) -> bool:
     return os.path.isdir(path)  # noqa: PTH112 - Path.is_dir raises where a parent may not be entered
 
 
-def read_link(path: Path) -> str | None:
+def read_link(path: Path | str) -> str | None:
     """Return the text of a link; ``None`` if it cannot be read."""
     try:
         return os.readlink(path)  # noqa: PTH115 - a link in /proc need not contain a path

@@ -52,7 +52,31 @@ def instance_of(node: NodeDirectory, machine: Machine) -> Instance | None:
         user=_user_of(unit, processes, machine),
         start=start,
         overrides=overrides_in(process.words for process in processes),
+        is_program_replaced=_is_program_replaced(start, processes, machine),
+        open_store=max(map(machine.open_store, processes), default=""),
     )
+
+
+def _is_program_replaced(start: UnitStart | None, processes: Sequence[Process], machine: Machine) -> bool:
+    """Tell whether the next start of a node runs another program than the one that runs now."""
+    has_lost_file = [_has_lost_program_file(process, machine) for process in processes]
+    if start is None or start.running is None or not start.is_edited:
+        return any(has_lost_file)
+    return any(has_lost_file) or start.running.program != start.declared.program
+
+
+def _has_lost_program_file(process: Process, machine: Machine) -> bool:
+    """Tell whether the executable of a process was deleted, or the path that started it leads to another file now."""
+    if process.command != process.words:
+        return False  # the executable is only an interpreter
+    link = process.folder / "exe"
+    path = process.words[0]
+    executable = machine.files.entry(link)
+    # an upgrade can also rename the former file, or switch a symbolic link
+    leads_elsewhere = path.startswith("/") and not machine.is_same(link, process.sees(path))
+    if executable is None or not executable.target:
+        return False  # this user may not inspect the process
+    return executable.target.endswith(" (deleted)") or (leads_elsewhere and executable.target != path)
 
 
 def _is_running(processes: Sequence[Process], *, is_surely_stopped: bool) -> bool | None:

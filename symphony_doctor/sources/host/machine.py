@@ -9,12 +9,14 @@ import os
 import threading
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
 from pathlib import Path, PurePath
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from msgspec import Struct
 
 from symphony_doctor.formats.services.command_line import is_server, program_of
+from symphony_doctor.formats.services.open_files import store_of
 from symphony_doctor.formats.services.process_start import start_time_in
 from symphony_doctor.formats.services.systemd_unit import unit_in_cgroup
 from symphony_doctor.model.evidence import Seen
@@ -85,6 +87,10 @@ class Machine(ABC):
         return {name: value for name, separator, value in assignments if separator}
 
     @abstractmethod
+    def open_store(self, process: Process) -> str:
+        """Return the JetStream directory in which a process has files open; empty if none is known."""
+
+    @abstractmethod
     def unit_candidates(self, folder: Path) -> Iterable[str]:
         """Return the entries of a unit directory that are worth reading: at least those that mention Symphony."""
 
@@ -120,6 +126,14 @@ class LocalMachine(Machine):
     def environment(self, process: Process) -> list[str]:
         """Return the variables of a process as ``NAME=VALUE``."""
         return _strings_in(process.folder / "environ")
+
+    def open_store(self, process: Process) -> str:
+        """Search the descriptors up to the first in a store: a server has one for each of its clients, too."""
+        with suppress(OSError), os.scandir(process.folder / "fd") as descriptors:
+            for descriptor in descriptors:
+                if store := store_of(read_link(descriptor.path) or ""):
+                    return store
+        return ""
 
     def unit_candidates(self, folder: Path) -> Iterable[str]:
         """Return all entries: to read a local file costs no more than to search it."""
@@ -177,6 +191,11 @@ class RemoteMachine(Machine):
     def environment(self, process: Process) -> list[str]:
         """Return the variables of a process as ``NAME=VALUE``."""
         return self._remote.words_in(process.folder / "environ")
+
+    def open_store(self, process: Process) -> str:
+        """Return the store that the host has reported with the process."""
+        stores = {str(reported.number): reported.open_store for reported in self._remote.processes()}
+        return stores[process.folder.name]
 
     def unit_candidates(self, folder: Path) -> Iterable[str]:
         """Return the entries that mention Symphony. The host searches them, because it has hundreds."""

@@ -44,6 +44,7 @@ def container_instance(node: NodeDirectory, reported: Iterable[ServerProcess]) -
         is_running=True,
         started_at=latest_start(process.started_at for process in processes),
         overrides=overrides_in(process.words for process in processes),
+        open_store=max(process.open_store for process in processes),
     )
 
 

@@ -18,7 +18,8 @@ come in the same order:
     N           the ports on which something listens, in hexadecimal digits
     G bytes     the total byte limit for the logs that follow, newest first
     g path      the status of a log, its inode, size and mtime, and the end of its content
-    V           the server processes as for W, but at once, with their start, and their cgroups in place of the limits
+    V           the server processes as for W, but at once, with their start, their cgroups in place of the limits,
+                and after the working directory one open file of their store
     A           the user that runs the script, as a number
     E path      the strings of a file in /proc, on one line
     I path      its device and inode, which are the same under all its names
@@ -58,6 +59,7 @@ from typing import Final
 from msgspec import Struct, field
 
 from symphony_doctor.formats.logs import journald
+from symphony_doctor.formats.services.open_files import store_of
 from symphony_doctor.formats.services.process_start import start_time
 from symphony_doctor.model.jetstream import Disk
 from symphony_doctor.sources.files.file_system import device_of, inode_of, shared_directory
@@ -229,12 +231,15 @@ running() {
   done | sed -n "$runs" | head -n MAX_PROCESSES
 }
 working() { d=$(ls -ld /proc/"$1"/cwd); case $d in *' -> '*) d=${d#*' -> '};; *) d=;; esac; }
+stored() {
+  QUOTING_STYLE=literal ls -ln /proc/"$1"/fd | grep -E -m 1 '/jetstream/[^/]+/(streams|_js_)/' | sed 's|^[^/]*||'
+}
 listed() {
   boot=$(sed -n 's/^btime //p' /proc/stat)
   running | while IFS= read -r words; do
     tick; p=${words%% *}; working "$p"; g=; IFS= read -r g </proc/"$p"/stat; set -- ${g##*) }
     g=; while IFS= read -r a; do g=$g$a$x; done </proc/"$p"/cgroup
-    printf '%s 0 0 %s %s\n%s\n%s\n%.100000s\n' "$p" "$boot" "${20}" "$g" "$d" "${words#* "$x"}"
+    printf '%s 0 0 %s %s\n%s\n%s\n%.100000s\n' "$p" "$boot" "${20}" "$g" "$d$x$(stored "$p")" "${words#* "$x"}"
   done
 }
 servers() {
@@ -338,6 +343,7 @@ class ServerProcess(Struct, frozen=True):
     directory: str
     words: list[str]
     started_at: float | None = None
+    open_store: str = ""
 
 
 class HostFacts(Struct):
@@ -445,7 +451,7 @@ def _change_time(text: str) -> float | None:
 def server_processes(report: bytes) -> tuple[ServerProcess, ...]:
     """Parse the script's report on the server processes. A record that does not begin with its numbers is skipped.
 
-    Each process has four lines: its numbers, its cgroup lines, its working directory and its arguments. Within a line,
+    Each process has four lines: its numbers, its cgroup lines, its paths and its arguments. Within a line,
     the byte 2 separates the items.
     """
     lines = os.fsdecode(report).split("\n")
@@ -456,7 +462,8 @@ def server_processes(report: bytes) -> tuple[ServerProcess, ...]:
         if numbers is None:
             continue
         pid, threads, waiting_threads, boot_time, start_ticks = numbers.groups("")
-        cgroup_lines, directory, arguments = (line.rstrip("\2") for line in text_lines)
+        cgroup_lines, paths, arguments = (line.rstrip("\2") for line in text_lines)
+        directory, _, open_file = paths.partition("\2")
         process = ServerProcess(
             number=int(pid),
             threads=int(threads),
@@ -465,6 +472,7 @@ def server_processes(report: bytes) -> tuple[ServerProcess, ...]:
             directory=directory,
             words=arguments.split("\2"),
             started_at=start_time(boot_time, start_ticks),
+            open_store=store_of(open_file),
         )
         processes.append(process)
     return tuple(processes)
