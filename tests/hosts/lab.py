@@ -88,6 +88,7 @@ class HostLab(Lab):
     has_monitoring: ClassVar[bool]
     unit: ClassVar[str]
     """the name of the service, without ``.service``"""
+    program: ClassVar[str] = PROGRAM
 
     def __init__(self, *arguments: Any) -> None:
         super().__init__(*arguments)
@@ -127,7 +128,7 @@ class HostLab(Lab):
         """Return the server of a node, or a process that is not alive."""
         for pid in children(self[name].init):
             with contextlib.suppress(OSError):
-                if (words := Path(f"/proc/{pid}/cmdline").read_text().split("\0")[:-1])[:1] == [PROGRAM]:
+                if (words := Path(f"/proc/{pid}/cmdline").read_text().split("\0")[:-1])[:1] == [self.program]:
                     return processes.identify(pid, words)
         return NO_PROCESS
 
@@ -286,8 +287,10 @@ class HostLab(Lab):
         program = shutil.which("nginx", path="/usr/sbin:/usr/bin")
         if program is None or not _STREAM_MODULE.exists():
             pytest.skip("there is no nginx with the stream module (Debian: libnginx-mod-stream)")
-        ports = {"ui": 8080, "websocket": 9222, "client": 4222}
-        pools = {name: " ".join(f"server {each.host}:{port};" for each in self.nodes) for name, port in ports.items()}
+        pools = {
+            role: " ".join(f"server {node.host}:{getattr(node, f'{role}_port')};" for node in self.nodes)
+            for role in ("ui", "websocket", "client")
+        }
         path = self.root.parent / "nginx.conf"
         path.write_text(NGINX.format(modules=f"load_module {_STREAM_MODULE};", folder=path.parent, **pools))
         options = "daemon off; master_process off;"
