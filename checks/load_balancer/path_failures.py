@@ -3,11 +3,21 @@
 from __future__ import annotations
 
 from msgspec import Struct
-from symphony_doctor.api import ClientPath, EvidenceState, Missing, PathSource, Protocol, Reason, Stage
+from symphony_doctor.api import (
+    ClientPath,
+    Cluster,
+    EvidenceState,
+    Missing,
+    PathSource,
+    Protocol,
+    Reason,
+    Seen,
+    Stage,
+    UiAnswer,
+)
 
 _GATEWAY_STATUSES = frozenset({502, 503, 504})
 _ACCESS_CONTROL_STATUSES = frozenset({400, 401, 403, 405, 407, 429})
-_REDIRECTS = range(300, 400)
 _BAD_REQUEST = 400
 _FORBIDDEN = 403
 
@@ -28,7 +38,7 @@ class PathFailure(Struct, frozen=True):
     is_partial: bool = False
 
 
-def failure_of(path: ClientPath) -> PathFailure | Missing | None:
+def failure_of(path: ClientPath, cluster: Cluster) -> PathFailure | Missing | None:
     """Return the fault of the load balancer that a connection to a public address shows.
 
     Return ``None`` if the address works, and ``Missing`` if the failure proves nothing about the load balancer.
@@ -44,7 +54,24 @@ def failure_of(path: ClientPath) -> PathFailure | Missing | None:
         return _tls_termination(path, forward_to_nodes)
     if path.is_unreachable or failure.state is EvidenceState.NOT_ASKED:
         return _without_connection(path, failure)
+    if _may_be_response_of_symphony(path, cluster):
+        return UiAnswer(path.url, path.status).why_unknown
     return _after_connecting(path, failure, forward_to_nodes)
+
+
+def _may_be_response_of_symphony(path: ClientPath, cluster: Cluster) -> bool:
+    """Tell whether an HTTP status other than 200 at the address of the UI can belong to a healthy installation.
+
+    A success, a redirect and a demand to log in always can. Another error is the load balancer's only if it is a
+    gateway error, or if the nodes are known to respond differently.
+    """
+    if path.protocol is not Protocol.HTTP or path.status is None:
+        return False
+    if path.status in _GATEWAY_STATUSES or path.is_redirect_loop or path.is_from_server:
+        return False
+    if path.status < _BAD_REQUEST or path.status in _ACCESS_CONTROL_STATUSES:
+        return True
+    return not any(isinstance(node.ui, Seen) and node.ui.value.works for node in cluster.nodes)
 
 
 def _tls_termination(path: ClientPath, forward_to_nodes: str) -> PathFailure | None:
@@ -128,7 +155,7 @@ def _by_status(path: ClientPath, status: int, forward_to_nodes: str) -> PathFail
         return PathFailure("redirects to itself", "remove the redirect for requests that already came with https")
     if path.is_from_server and (failure := _by_status_of_node(path, status, forward_to_nodes)):
         return failure
-    if _may_be_intended(path, status):
+    if status in _ACCESS_CONTROL_STATUSES:
         return Missing(
             EvidenceState.UNREADABLE, f"{path.url} returned HTTP {status}; it may require a login or TLS", path.url
         )
@@ -155,9 +182,3 @@ def _by_status_of_node(path: ClientPath, status: int, forward_to_nodes: str) -> 
             "forward with HTTP/1.1, and pass on the headers Upgrade and Connection",
         )
     return None
-
-
-def _may_be_intended(path: ClientPath, status: int) -> bool:
-    """Tell whether an HTTP status may come from access control, or redirect a web page to a login or to https."""
-    is_page_redirect = status in _REDIRECTS and path.protocol is Protocol.HTTP
-    return status in _ACCESS_CONTROL_STATUSES or is_page_redirect

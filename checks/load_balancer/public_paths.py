@@ -68,7 +68,8 @@ def lb_http_fails(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     How it is seen: three requests for /api/v1/ready, to the address in --url or to a listener in the file of
     --load-balancer. The finding names the stage that failed: TCP, TLS or proxy. A name that does not resolve, a
-    connection that times out, an unknown CA and a demand to log in are not findings; the check is then skipped.
+    connection that times out, an unknown CA and a demand to log in are not findings; the check is then skipped. A
+    status that Symphony does not document, such as 404, is a finding only if a node itself returns 200.
 
     What else it could be: a firewall that rejects only the doctor's machine, or a name that leads elsewhere from here.
 
@@ -152,7 +153,7 @@ def _judge_public_address(cluster: Cluster, path: ClientPath, *, does_any_work: 
     ``does_any_work`` is true if some public address of the same protocol works.
     """
     # None if the address works, a Failure if the load balancer is at fault, and Missing if the error proves nothing
-    failure = failure_of(path)
+    failure = failure_of(path, cluster)
     is_guessed = path.source is not PathSource.GIVEN
     if is_guessed and does_any_work and isinstance(failure, Missing):
         return  # the doctor has guessed wrong, and clients use the address that works
@@ -266,16 +267,9 @@ def _works(cluster: Cluster, node: Node, protocol: Protocol) -> bool | None:
     if node.is_down:
         return False
     if protocol is Protocol.HTTP:
-        return _does_ui_work(node)
+        return node.ui.value.works if isinstance(node.ui, Seen) else None
     is_reached = isinstance(node.greeting, Seen) if protocol is Protocol.NATS else _is_websocket_reached(cluster, node)
     return True if is_reached else None
-
-
-def _does_ui_work(node: Node) -> bool | None:
-    """Tell whether the UI port of a node has answered all requests successfully; ``None`` if that is unknown."""
-    if not isinstance(node.ui, Seen):
-        return None
-    return not node.ui.value.refused and all(answer.ok for answer in node.ui.value.answers)
 
 
 def _is_websocket_reached(cluster: Cluster, node: Node) -> bool:

@@ -12,8 +12,6 @@ from symphony_doctor.internal_api import effective, is_written_since_start, node
 from ..common.wording import listing, verb
 from .commands import RESTART, WAIT, edit
 
-_HTTP_SERVER_ERROR = 500
-
 
 def changed_on_purpose(cluster: Cluster, file: str, deviating: Iterable[str], usual: Iterable[str]) -> tuple[str, ...]:
     """Return the ``deviating`` nodes whose differing setting may be deliberate.
@@ -52,9 +50,7 @@ def _has_failing_ui(cluster: Cluster, node: Node) -> bool:
     if not isinstance(node.ui, Seen):
         return False
     ui = node.ui.value
-    if any(answer.status is None or answer.status >= _HTTP_SERVER_ERROR for answer in ui.answers):
-        return True
-    return bool(ui.refused) and _serves_ui(cluster)
+    return _serves_ui(cluster) if ui.refused else ui.works is False
 
 
 def _seems_clustered(cluster: Cluster, node: Node) -> bool:

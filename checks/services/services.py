@@ -5,14 +5,12 @@ from __future__ import annotations
 from symphony_doctor.api import (
     Cluster,
     EvidenceEntry,
-    EvidenceState,
     Finding,
     Gap,
     Inspect,
     Iterator,
     Kind,
     LogKind,
-    Missing,
     Node,
     ReadLog,
     Remedy,
@@ -35,9 +33,6 @@ from ..common.ongoing_complaints import logged_lines, recent_events
 from ..common.wording import listing, verb
 from ..remedies.commands import edit, restart
 from ..remedies.starting import start
-
-_PROXY_STATUSES = frozenset({301, 302, 303, 307, 308, 401, 403})
-"""Statuses of a proxy or a login in front of the instance. They do not show its state."""
 
 
 @check(
@@ -64,12 +59,12 @@ def ui_unhealthy(cluster: Cluster) -> Iterator[Finding | Gap]:
     not, the instance is up, but NATS or messaging is not.
 
     How it is seen: GET of /api/v1/ping, /api/v1/health and /api/v1/ready on the UI port (network.uiport, else 8080), on
-    the host of the node's client port: 200 is healthy, 503 is degraded or not ready. A connection timeout is not a
-    finding, because a firewall may cause it. If the node's server is unreachable, only responses of an instance count,
-    because the directory may be a copy from another machine.
+    the host of the node's client port: 200 is healthy, 503 is degraded or not ready. Symphony documents no other
+    status, so any other, a web page or TLS leaves the state unknown, and does not change the exit status. A connection
+    timeout is not a finding, because a firewall may cause it. If the node's server is unreachable, only responses of an
+    instance count, because the directory may be a copy from another machine.
 
-    What else it could be: an instance that is starting, a UI port that accepts only the load balancer, or another
-    program on that port.
+    What else it could be: an instance that is starting, or a UI port that accepts only the load balancer.
 
     By hand: read the components in the response of the health endpoint, and the instance's log.
 
@@ -92,18 +87,9 @@ def ui_unhealthy(cluster: Cluster) -> Iterator[Finding | Gap]:
 
 
 def _check_endpoints(node: Node, seen: Seen[Ui]) -> Iterator[Finding | Gap]:
-    """Yield one finding for all endpoints of an instance that report a failure.
-
-    A redirect or a demand to log in comes from a proxy in front of the instance. It does not show the instance's
-    state, so it is a gap and not a failure.
-    """
-    failures = []
-    for answer in seen.value.answers:
-        if answer.status in _PROXY_STATUSES:
-            why = f"{seen.value.address}{answer.path} returned {answer.status} instead of the state of the instance"
-            yield Gap(node.name, Missing(EvidenceState.UNREADABLE, why, seen.value.address))
-        elif not answer.ok:
-            failures.append(answer)
+    """Yield one finding for all endpoints of an instance that fail, and a gap for each whose response is unknown."""
+    yield from (Gap(node.name, answer.why_unknown) for answer in seen.value.answers if answer.why_unknown)
+    failures = [answer for answer in seen.value.answers if answer.has_failed]
     if failures:
         yield _unhealthy_finding(node, seen, failures)
 

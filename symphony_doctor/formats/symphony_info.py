@@ -20,6 +20,8 @@ from symphony_doctor.formats.secrets import find as secret_values
 MAX_ADDRESSES: Final = 5
 _MAX_LEVELS: Final = 4
 _MAX_TEXT_CHARACTERS: Final = 2048
+_BROWSER_PORTS: Final = frozenset({80, 443, 9222})
+"""Browsers reach NATS at these ports, through a WebSocket that sends no greeting by itself."""
 
 _VERSION: Final = lazy_pattern(r"v?([0-9]{1,6}\.[0-9]{1,6}(?:\.[0-9]{1,8})?(?:[-+][0-9A-Za-z.+-]{1,48})?)")
 _OWN_VERSION: Final = lazy_pattern(r"(?:symphony|app|product|build|release)?version|release")
@@ -79,7 +81,7 @@ def _nats_address(text: str, key: str) -> tuple[str, int] | None:
         return None
     host, port = address
     is_nats_url = scheme in {"nats", "tls"}
-    is_under_nats_key = not scheme and "nats" in key and port is not None
+    is_under_nats_key = not scheme and "nats" in key and port is not None and port not in _BROWSER_PORTS
     if is_nats_url or is_under_nats_key:
         return host, port or DEFAULT_CLIENT_PORT
     return None

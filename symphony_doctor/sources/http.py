@@ -6,7 +6,10 @@ import asyncio
 import math
 import time
 from collections.abc import Callable
+from http import HTTPStatus
 from typing import NamedTuple
+
+from msgspec.structs import replace
 
 from symphony_doctor.formats import symphony_info
 from symphony_doctor.formats.nats.health import complaints
@@ -15,8 +18,8 @@ from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
 from symphony_doctor.model.services import Ui, UiAnswer
 from symphony_doctor.sources.advertised import KnownGreeting, greet_advertised
 from symphony_doctor.sources.connecting import open_connection
-from symphony_doctor.sources.deadline import Deadline, connection_failure, describe_connection_error
-from symphony_doctor.sources.http_client import NotHttpError, get
+from symphony_doctor.sources.deadline import Deadline, connection_failure
+from symphony_doctor.sources.http_client import get
 from symphony_doctor.sources.nats.finder import timeout_for_guess
 from symphony_doctor.sources.observation import Address
 
@@ -63,8 +66,8 @@ async def _query_endpoints(
 ) -> Ui:
     """Request ping, health, ready and symphonyinfo of a UI port at once, then greet the advertised NATS addresses.
 
-    symphonyinfo has these addresses and the OIDC issuer. Its response is used only if the other three endpoints are
-    healthy.
+    symphonyinfo has these addresses and the OIDC issuer. Its response is used only if none of the other three
+    endpoints has failed.
     """
     info_body = b""
     info_request = asyncio.ensure_future(_get(address, INFO, fingerprint, deadline))
@@ -72,7 +75,7 @@ async def _query_endpoints(
         ping, health, ready = await asyncio.gather(*(_get(address, path, fingerprint, deadline) for path in ENDPOINTS))
         answers = (ping.answer, health.answer, ready.answer)
         # an unhealthy instance has a finding already, and its NATS port may cost another timeout
-        if all(answer.ok for answer in answers):
+        if not any(answer.has_failed for answer in answers):
             info = await info_request
             info_body = info.body if info.answer.ok else b""
     finally:
@@ -92,9 +95,9 @@ async def _query_endpoints(
 async def ask_peer(
     address: Address, fingerprint: Fingerprint, deadline: Deadline, known: KnownGreeting
 ) -> Seen[Ui] | None:
-    """Ask a port that is only probably a peer's UI port. Return nothing unless a healthy instance responds."""
+    """Ask a port that is only probably a peer's UI port. Return nothing without a version, or after a failure."""
     ui = await ask(address, fingerprint, deadline, known, connect_seconds=timeout_for_guess(deadline.seconds))
-    if isinstance(ui, Seen) and ui.value.version and all(answer.ok for answer in ui.value.answers):
+    if isinstance(ui, Seen) and ui.value.version and ui.value.works is not False:
         return ui
     return None
 
@@ -105,13 +108,17 @@ class _UiResponse(NamedTuple):
 
 
 async def _get(address: Address, path: str, fingerprint: Fingerprint, deadline: Deadline) -> _UiResponse:
-    """Request one path of a UI port. A failure becomes an answer without a status, which describes the failure."""
+    """Request one path of a UI port. The body of a response that Symphony does not document is dropped."""
     try:
         response = await get(address.host, address.port, path, deadline, most=MAX_BODY_BYTES)
     except TimeoutError:
         return _UiResponse(UiAnswer(path, None, ("accepts the connection but does not respond",)))
-    except NotHttpError:
-        return _UiResponse(UiAnswer(path, None, ("does not respond with HTTP",)))
-    except (OSError, ValueError) as error:
-        return _UiResponse(UiAnswer(path, None, (describe_connection_error(error),)))
-    return _UiResponse(UiAnswer(path, response.status, complaints(response.body, fingerprint)), response.body)
+    except (OSError, ValueError):
+        # a port with TLS sends an alert, or closes or resets the connection
+        return _UiResponse(UiAnswer(path, None, is_other_format=True))
+    # a login, the setup wizard and a single-page application send their page for every path
+    is_web_page = response.status == HTTPStatus.OK and response.body.lstrip().startswith(b"<")
+    answer = UiAnswer(path, response.status, is_other_format=is_web_page)
+    if answer.why_unknown is not None:
+        return _UiResponse(answer)
+    return _UiResponse(replace(answer, words=complaints(response.body, fingerprint)), response.body)

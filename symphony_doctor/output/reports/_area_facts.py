@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from itertools import chain
 from typing import Final, Literal
 
 from msgspec import Struct
@@ -10,6 +11,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.model.overview import CopyState, NodeState, NodeView, Overview, Placement, RouteState
 from symphony_doctor.model.policy import SYSTEM_BUCKETS
+from symphony_doctor.model.reason import Reason
 from symphony_doctor.model.report import CheckStatus, Report
 from symphony_doctor.output.reports._words import duration, listing, plural
 
@@ -241,7 +243,13 @@ def _stream_group(streams: list[Placement]) -> str:
 
 
 def _services(report: Report) -> AreaFact | None:
-    return _local_fact(report, "UI001", "the UI responds")
+    """State where the UI responds. If it has only given responses that show nothing, state the first of them."""
+    fact = _local_fact(report, "UI001", "the UI responds")
+    gaps = chain.from_iterable(result.gaps for result in report.results if result.code == "UI001")
+    undocumented = next((gap.missing for gap in gaps if gap.missing.reason is Reason.UNEXPECTED_RESPONSE), None)
+    if fact is None and undocumented is not None:
+        return AreaFact(undocumented.why, is_complete=False)
+    return fact
 
 
 def _backups(report: Report) -> AreaFact | None:

@@ -33,7 +33,6 @@ def test_ui001_absent(nodes: int) -> None:
     [
         ((200, 503, 503), "node2 is degraded: components.nats: down"),
         ((200, 200, 503), "node2 is not ready for traffic: components.nats: down"),
-        ((404, 404, 404), "The UI port of node2 does not respond like a Symphony instance: 404, components.nats: down"),
         ((None, None, None), "The UI port of node2 does not respond like a Symphony instance: components.nats: down"),
     ],
 )
@@ -100,10 +99,12 @@ def test_ui001_an_instance_that_answers_is_reached_though_its_server_is_not() ->
     assert judge("UI001", other).result.status is CheckStatus.SKIPPED
 
 
-@pytest.mark.parametrize("status", [301, 302, 303, 307, 308, 401, 403])
-def test_ui001_near_miss_something_stands_before_it(status: int) -> None:
-    """A redirect or a login is no answer of the instance, and is not followed."""
-    assert judge("UI001", with_ui(healthy(), status, status, status)).result.status is CheckStatus.SKIPPED
+@pytest.mark.parametrize("status", [204, 301, 302, 400, 401, 403, 404, 405, 429, 500])
+def test_ui001_near_miss_a_status_that_symphony_does_not_document(status: int) -> None:
+    """It is neither health nor a fault, and the exit status stays 0."""
+    result = judge("UI001", with_ui(healthy(), 200, status, 200)).result
+    assert (result.status, result.unproven) == (CheckStatus.SKIPPED, False)
+    assert result.reason == f"node2: /api/v1/health returned HTTP {status}, which Symphony does not document"
 
 
 def test_a_node_that_is_down_is_said_to_be() -> None:

@@ -76,13 +76,30 @@ def test_chunks_are_read() -> None:
 @pytest.mark.parametrize("reply", [b"INFO {}\r\n", b"", b"\x16\x03\x01", b"HTTP/1.1 abc\r\n\r\n", b"\0" * 100_000])
 def test_what_is_no_http_is_no_answer(reply: bytes) -> None:
     ui = asked(reply)
-    assert {each.status for each in ui.answers} == {None}
-    assert all(each.words for each in ui.answers)
+    assert ui.works is None
+    assert all("other than plain HTTP" in each.why_unknown.why for each in ui.answers)
+
+
+def test_a_login_page_is_not_health() -> None:
+    ui = asked(answer("200 OK", b"\n<!doctype html><title>Sign in</title>"))
+    assert ui.works is None
+    assert all("a web page" in each.why_unknown.why for each in ui.answers)
+
+
+@pytest.mark.parametrize("body", [b"", b"OK", b"[]", b'{"healthy": 1, "maintenance": false}'])
+def test_the_status_decides_whatever_the_body_is(body: bytes) -> None:
+    assert asked(answer("200 OK", body)).works is True
+
+
+def test_the_body_of_an_undocumented_status_is_not_symphonys() -> None:
+    ui = asked(answer("401 Unauthorized", b'{"version": "3.4.1", "error": "no token"}'))
+    assert (ui.works, ui.version, {each.words for each in ui.answers}) == (None, "", {()})
 
 
 def test_a_port_that_hangs_costs_its_deadline_and_no_more() -> None:
     ui = asked(None, seconds=0.3)
     assert {each.words for each in ui.answers} == {("accepts the connection but does not respond",)}
+    assert ui.works is False
 
 
 def test_an_endless_body_is_cut_off() -> None:
