@@ -42,7 +42,7 @@ def config_pitfall(cluster: Cluster) -> Iterator[Finding | Gap]:
     seconds. If a key is set twice, the last value counts; if two keys differ only in case, the result is random. The
     server ignores keys of the resolver block that are unknown or not in lower case. Without server_name, a server is a
     new peer after every start. Sizes such as 10G are not reported. In symphony.config, a key on all nodes nearly equals
-    a documented one that is absent.
+    a documented one that is absent. That is only information, because Symphony does not document all of its keys.
 
     What else it could be: a file that no server uses.
 
@@ -104,6 +104,7 @@ def _misspelled_everywhere(cluster: Cluster) -> Iterator[Finding]:
             subject=Subject("setting", f"symphony.config/{key}"),
             evidence=(EvidenceEntry(node, config.where, intended_key, key) for node, config in configs.items()),
             remedies=edit("symphony.config", configs, f"rename {key} to {intended_key}", setting=SettingChange(key)),
+            severity=Severity.INFO,
         )
 
 

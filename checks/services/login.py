@@ -100,6 +100,8 @@ class _Doubt(Struct, frozen=True):
     change: str
     value: str = ""
     precondition: str = ""
+    is_certain: bool = True
+    """false if the setting may well work, which makes the finding only information"""
 
 
 _NO_VERIFICATION = _Doubt(
@@ -125,6 +127,7 @@ _ISSUER_WITH_SCHEME = _Doubt(
     "Symphony's reference says that it adds https:// itself, but one of its samples has the scheme too.",
     "HOST/PATH",
     "remove the scheme from oidc.issuer if logins fail",
+    is_certain=False,
 )
 _NO_ISSUER = _Doubt(
     "oidc.issuer",
@@ -164,10 +167,10 @@ def oidc_doubtful(cluster: Cluster) -> Iterator[Finding | Gap]:
     client ID, users cannot log in. An issuer with https:// may get the scheme twice.
 
     How it is seen: oidc.issuer, oidc.clientid (or apiclientid), oidc.uiclientid and oidc.tls_skip_verify. Nothing is
-    reported if oidc.enabled is false. The provider is not contacted; `symphony-doctor probe` does that.
+    reported if oidc.enabled is false. The provider is not contacted; `symphony-doctor probe` does that. An issuer with
+    a scheme and an absent key are only information, because the pages of Symphony's documentation disagree on both.
 
-    What else it could be: a test installation with a self-signed provider. An issuer with a scheme may work, because
-    Symphony's documentation shows both forms. Mute the finding if logins work.
+    What else it could be: a test installation with a self-signed provider.
 
     By hand: correct the setting on all nodes, and restart one node at a time.
 
@@ -188,6 +191,7 @@ def oidc_doubtful(cluster: Cluster) -> Iterator[Finding | Gap]:
             subject=Subject("setting", f"{_FILE}/{doubt.key}"),
             evidence=(_entry(node, configs[node], doubt) for node in nodes),
             remedies=_edit(cluster, nodes, doubt.change, setting, doubt.precondition),
+            severity=None if doubt.is_certain else Severity.INFO,
         )
 
 
@@ -208,9 +212,17 @@ def _doubts(config: SymphonyConfig) -> Iterator[_Doubt]:
     yield from _tls_verification_doubts(config)
     yield from _issuer_doubts(config)
     if _is_empty(config, "oidc.clientid") and _is_empty(config, "oidc.apiclientid"):
-        yield _NO_CLIENT
+        yield _NO_CLIENT if config.setting("oidc.apiclientid") else _unless_absent(_NO_CLIENT, config)
     if _is_empty(config, "oidc.uiclientid"):
-        yield _NO_UI_CLIENT
+        yield _unless_absent(_NO_UI_CLIENT, config)
+
+
+def _unless_absent(doubt: _Doubt, config: SymphonyConfig) -> _Doubt:
+    """Return the doubt about an empty value, or a weaker one if the file lacks its key."""
+    if config.setting(doubt.key) is not None:
+        return doubt
+    consequence = "Logins need this value. Symphony may have it under another key."
+    return replace(doubt, state="is not set", consequence=consequence, is_certain=False)
 
 
 def _tls_verification_doubts(config: SymphonyConfig) -> Iterator[_Doubt]:
@@ -229,7 +241,7 @@ def _issuer_doubts(config: SymphonyConfig) -> Iterator[_Doubt]:
     oidc = config.oidc
     is_malformed = oidc.issuer is not None and oidc.issuer_url is None
     if _is_empty(config, "oidc.issuer") or is_malformed:
-        yield _NO_ISSUER
+        yield _unless_absent(_NO_ISSUER, config)
     elif oidc.issuer is not None and "://" in oidc.issuer.value:
         yield _ISSUER_WITH_SCHEME
 

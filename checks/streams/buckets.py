@@ -22,7 +22,7 @@ from symphony_doctor.api import (
     check,
     known,
 )
-from symphony_doctor.internal_api import node_finding, with_precondition
+from symphony_doctor.internal_api import assignments_in, meta_logs, node_finding, with_precondition
 
 from ..common.causes import AT_RISK, anywhere, of_same_account
 from ..common.unread import read_first
@@ -54,9 +54,10 @@ def system_bucket_missing(cluster: Cluster) -> Iterator[Finding | Gap]:
     or enforcement state.
 
     How it is seen: KV_symphony_roles or one of the other six is missing in the Symphony account, on every server or on
-    every node's disk.
+    every node's disk. Symphony does not document when it creates them. So this is an error only if a mirror or a backup
+    shows that the bucket existed, or if the account has no stream at all. Otherwise it is information.
 
-    What else it could be: Symphony never ran with a quorum in this cluster. It creates the buckets when it starts.
+    What else it could be: Symphony never ran with a quorum in this cluster, or creates the bucket at its first use.
 
     By hand: `symphony-doctor backup restore`. Without a backup, restart Symphony on one node while the cluster has a
     quorum. It creates the missing buckets, without their former contents.
@@ -107,18 +108,35 @@ def _finding(cluster: Cluster, subject: Subject, streams_by_node: Mapping[str, S
     if subject.kind == "stream":
         buckets = (subject.name,)
         title = f"System bucket {subject.name} does not exist"
-        detail = f"Symphony needs it in {account}. It may have been deleted or lost, or never created."
+        detail = f"Symphony needs it in {account}. It may have been deleted or lost."
     else:
         buckets = SYSTEM_BUCKETS
         title = "The system buckets do not exist"
         detail = f"Symphony needs seven system buckets in {account}: {', '.join(SYSTEM_BUCKETS)}."
+    is_needed = _has_existed(cluster, buckets) or not _stream_names_in(cluster, key)
+    if not is_needed:
+        detail = f"No mirror or backup shows that {account} had more buckets. Symphony may create them when needed."
     return node_finding(
         title=title,
         detail=detail,
         subject=subject,
         evidence=(EvidenceEntry(node, streams_by_node[node].where, subject.name, "missing") for node in nodes),
         remedies=_remedies(cluster, nodes[0], buckets),
+        severity=None if is_needed else Severity.INFO,
     )
+
+
+def _mirrors_of(cluster: Cluster, buckets: tuple[str, ...]) -> list[Stream]:
+    return [stream for stream in cluster.streams if stream.name in buckets and stream.config.mirror is not None]
+
+
+def _has_existed(cluster: Cluster, buckets: tuple[str, ...]) -> bool:
+    """Tell whether a user's mirror or a backup shows that one of the missing buckets has existed."""
+    # a mirror in memory has no directory, but the meta group's log on disk has its assignment
+    assignments = assignments_in(*(meta for _, meta in meta_logs(cluster))).values()
+    has_assigned_mirror = any(assigned.is_mirror and assigned.stream in buckets for assigned in assignments)
+    keys = [StreamKey(cluster.symphony_account or "", bucket) for bucket in buckets]
+    return has_assigned_mirror or bool(_mirrors_of(cluster, buckets)) or is_saved(cluster, keys)
 
 
 def _remedies(cluster: Cluster, node: str, buckets: tuple[str, ...]) -> tuple[Remedy, ...]:
@@ -127,7 +145,7 @@ def _remedies(cluster: Cluster, node: str, buckets: tuple[str, ...]) -> tuple[Re
     The restore comes first only if a backup is known to have the buckets.
     """
     # mirrors keep the messages of the former bucket, and do not follow a new one
-    mirrors = [stream for stream in cluster.streams if stream.name in buckets and stream.config.mirror is not None]
+    mirrors = _mirrors_of(cluster, buckets)
     create = Remedy(
         f"Restart Symphony on {node} while the cluster has a quorum, so that it creates the missing buckets",
         restart_commands((node,)),

@@ -85,11 +85,8 @@ class ServerQuery(Struct, frozen=True):
             # this query does not depend on the system account, so it runs meanwhile
             early_service_query = tasks.begin("service", self._query_cluster_info(symphony_users))
             observations, has_system_access, ordinary_users = await self._query_as_system(users)
-            # If the operator gave a user of the system account, any further user can only be meant for Symphony's
-            # service. A failure of that service is then reported.
-            is_service_required = has_system_access and len(ordinary_users) < len(users.given)
             queries = [
-                self._query_cluster_info(ordinary_users, is_required=is_service_required),
+                self._query_cluster_info(ordinary_users),
                 self._ping_extensions([*ordinary_users, *users.owners]),
             ]
             if has_system_access:
@@ -211,12 +208,11 @@ class ServerQuery(Struct, frozen=True):
         )
         return [ExtensionAnswers(extensions)]
 
-    async def _query_cluster_info(
-        self, users: Sequence[Credentials], *, is_required: bool = False
-    ) -> list[Observation]:
+    async def _query_cluster_info(self, users: Sequence[Credentials]) -> list[Observation]:
         """Ask Symphony's service for the replica count that it reports to extensions; return nothing without a user.
 
-        Not every account imports this service. So a failure counts as "not asked", unless the response ``is_required``.
+        Symphony documents neither which accounts import this service, nor its response. So a failure counts as "not
+        asked", which does not change the exit status.
         """
         if not users:
             return []
@@ -225,7 +221,7 @@ class ServerQuery(Struct, frozen=True):
         info = await self.reading.control.do(
             "services", "reading the replica count", self.seconds, query, lambda why: why
         )
-        if not is_required and isinstance(info, Missing) and info.state is not EvidenceState.INTERRUPTED:
+        if isinstance(info, Missing) and info.state is not EvidenceState.INTERRUPTED:
             info = replace(info, state=EvidenceState.NOT_ASKED)
         return [ServiceAnswer(info)]
 

@@ -51,7 +51,7 @@ def test_ex001_fault_wrong_replica_count(start: Callable[..., Lab]) -> None:
     lab = start(nodes=3)
     symphony = ("--creds", str(lab.credentials_of("symphony")))
     status, report = Doctor(lab).run("nats", *symphony)
-    assert (status, status_of(report, "EX001")[0]) == (3, "skipped")
+    assert (status, status_of(report, "EX001")[0]) == (0, "skipped")
     assert "cirata.services.cluster.info: no service responds" in status_of(report, "EX001")[1]
 
     asyncio.run(helpers.start_service(lab))

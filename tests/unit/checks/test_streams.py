@@ -324,7 +324,14 @@ def test_js005_fault_a_mirror_does_not_stand_for_its_source() -> None:
         return None if (state.config.name, state.account) == ("KV_symphony_roles", SYMPHONY) else state
 
     finding = only("JS005", with_streams(healthy(), change))
+    assert finding.severity is None
     assert finding.subject == Subject("stream", "KV_symphony_roles", SYMPHONY)
+
+
+def test_js005_near_miss_a_bucket_that_nothing_has_used_yet() -> None:
+    """Without a mirror or a backup of it, Symphony may not have created it so far."""
+    cluster = with_streams(healthy(), lambda _, state: None if state.config.name == "KV_symphony_roles" else state)
+    assert only("JS005", cluster).severity is Severity.INFO
 
 
 def test_js005_fault_a_users_own_bucket_does_not_stand_for_it() -> None:

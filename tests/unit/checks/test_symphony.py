@@ -21,6 +21,7 @@ from symphony_doctor.api import (
     Reason,
     Seen,
     Setting,
+    Severity,
 )
 from symphony_doctor.diagnosis.engine.diagnose import diagnose
 from symphony_doctor.model.certificate import PortCertificate
@@ -106,12 +107,24 @@ def test_sy002_absent() -> None:
         ("oidc.issuer", "", "is not the address"),
         ("oidc.issuer", "login.example.com:port", "is not the address"),
         ("oidc.clientid", "", "is empty"),
-        ("oidc.uiclientid", REMOVED, "is empty"),
+        ("oidc.uiclientid", REMOVED, "is not set"),
     ],
     ids=range(7),
 )
 def test_sy002_each_setting(key: str, value: object, state: str) -> None:
     assert only("SY002", with_settings({key: value})).title.startswith(f"{key} on node1, node2 and node3 {state}")
+
+
+@pytest.mark.parametrize(
+    ("values", "severity"),
+    [
+        ({"oidc.issuer": "https://login.example.com"}, Severity.INFO),
+        ({"oidc.clientid": REMOVED, "oidc.clients.api": "api"}, Severity.INFO),
+        ({"oidc.clientid": ""}, None),
+    ],
+)
+def test_sy002_warns_only_of_what_the_documentation_rules_out(values, severity) -> None:
+    assert only("SY002", with_settings(values)).severity is severity
 
 
 @pytest.mark.parametrize(

@@ -25,6 +25,8 @@ def masked(_secret: str) -> str:
         ([{"Replicas": 3}], 3),
         ({"cluster": {"replicas": 1}, "recommended_replicas": 3}, 3),
         ({"replicas": ["node1", "node2"]}, None),
+        ({"maxReplicas": 5, "replicas_online": 2, "replicationFactor": 3}, 3),
+        ({"streams": [{"replicas": 1}, {"replicas": 3}]}, None),
         ({"replicas": "3"}, None),
         ({"replicas": True}, None),
         ({"replicas": -1}, None),
