@@ -86,6 +86,17 @@ def has_seed(keys: frozenset[str], cluster: Cluster) -> bool:
     return False
 
 
+def lacks_account_seed(cluster: Cluster) -> bool:
+    """Tell whether a symphony.config was read, and none has a seed that signs a user with which the doctor logs in.
+
+    Symphony may still have such a seed: in a form that the doctor cannot read, in another file or in its environment.
+    """
+    if not any(isinstance(node.symphony_config, Seen) for node in cluster.nodes) or cluster.symphony_account is None:
+        return False
+    has_symphony_key = has_seed(seeds_needed(cluster.symphony_account, cluster), cluster)
+    return not has_symphony_key and not has_system_key(cluster, or_operator=False)
+
+
 def has_system_key(cluster: Cluster, *, or_operator: bool) -> bool:
     """Tell whether a node has a seed that signs system-account users.
 

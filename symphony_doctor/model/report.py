@@ -273,6 +273,8 @@ class Report(Struct, frozen=True):
     """the arguments of the `fix` that also reads the nodes which this run has not read"""
     is_interactive: bool = False
     """the reader is at a terminal, where `fix` asks before each change"""
+    lacks_account_seed: bool = False
+    """the doctor has found no seed in symphony.config with which it can log in"""
 
     def command_for(self, finding: ReportedFinding, remedy: Remedy) -> tuple[str, ...]:
         """Return the command that a person is offered for a remedy; empty if the doctor cannot apply it.

@@ -478,7 +478,7 @@ def _doubts_about_leaderless_streams(cluster: Cluster, names: tuple[str, ...]) -
         for name in sorted(stopping_without_newest):
             yield name, f"whether the newest copy of {stream.name} would lead after its start"
     if len(leaderless) > len(unloaded):
-        yield "", f"no server leads {len(leaderless)} of {len(cluster.streams)} streams"
+        yield "", f"the leader of {len(leaderless)} of {len(cluster.streams)} streams"
 
 
 def _leaderless_streams(cluster: Cluster) -> list[Stream]:

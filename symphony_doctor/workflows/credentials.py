@@ -73,7 +73,7 @@ async def _add_key(session: ChangeSession, account: str) -> str | None:
     plan = PUSH_ONLY if servers_with_key else await plan_key_after_catch_up(session)
     if isinstance(plan, Refusal):
         raise RepairRefused(refusal_with_next_command(session, plan))
-    lines = ["symphony.config has no seed of the system account. Plan, once for the cluster:"]
+    lines = ["symphony.config has no readable seed of the system account. Plan, once for the cluster:"]
     for sentence in plan.lines:
         lines.extend(wrapped(sentence, "  "))
     session.dialogue.show(lines)

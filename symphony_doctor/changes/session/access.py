@@ -196,7 +196,7 @@ def missing_credentials(account: str, cluster: Cluster) -> str:
         label = f"{details.name} ({account})"
     keys_option = "--temporary-keys, or " if has_operator_seed else ""
     return (
-        f"no credentials for account {label}, and no symphony.config of the nodes contains a key of it. "
+        f"no credentials for account {label}, and no symphony.config of the nodes has a readable seed of it. "
         f"Use {keys_option}--repair-creds FILE"
     )
 

@@ -100,7 +100,7 @@ class AccountLogins:
         if self._existing_signer(jwt_copies) is not None:
             return ""
         if not self._makes_keys:
-            return "symphony.config has no seed of the account"
+            return "symphony.config has no readable seed of the account"
         try:
             # a trial that expects no particular number of servers, only a response from all that are connected
             await self._editable_jwt(jwt_copies, min_servers=1)

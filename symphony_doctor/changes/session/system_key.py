@@ -273,9 +273,11 @@ def _why_no_operator_seed(repair_access: RepairAccess, cluster: Cluster) -> str:
     have_no_common_operator = operator_keys(cluster) and not trusted_signers(cluster)
     if have_no_common_operator:
         return f"the nodes trust different operators. {repair_advice()}"
+    if not any(isinstance(node.symphony_config, Seen) for node in cluster.nodes):
+        return "no symphony.config was read. Run this as root on a node, or use --creds FILE"
     return (
-        "no symphony.config that was read has a seed of the system account or of the operator. Run this as root "
-        "on a node, or use --creds FILE"
+        "no symphony.config has a readable seed of the system account or of the operator. Symphony may encrypt its "
+        "seeds, or keep them elsewhere. Use --creds FILE"
     )
 
 

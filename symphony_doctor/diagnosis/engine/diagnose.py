@@ -26,6 +26,7 @@ from symphony_doctor.model.check import Check
 from symphony_doctor.model.cluster import Cluster, Kind, Node
 from symphony_doctor.model.evidence import EvidenceState, Missing, Reason, Seen
 from symphony_doctor.model.judging import DEFAULT_JUDGING, Judging
+from symphony_doctor.model.keys import lacks_account_seed
 from symphony_doctor.model.lookup import account_name
 from symphony_doctor.model.report import CheckResult, CustomThreshold, NodeCoverage, Report, ReportedFinding
 from symphony_doctor.remedies.render import RemedyRenderer
@@ -113,6 +114,7 @@ def report_of(
         ),
         certificates=certificate_expiries(cluster),
         jwts=jwt_expiries(cluster),
+        lacks_account_seed=lacks_account_seed(cluster),
     )
     if ineffective:
         reviewed = (with_earlier_attempts(reported, cluster, ineffective) for reported in report.findings)

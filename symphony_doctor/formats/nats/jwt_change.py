@@ -117,7 +117,7 @@ def operator_seed(jwt: Jwt, seeds: Mapping[str, str], trusted: Collection[str]) 
     for key in (jwt.issuer, *seeds):
         if key in seeds and key in trusted:
             return seeds[key]
-    raise JwtChangeError("symphony.config has no seed of a key that the operator of the running servers lists")
+    raise JwtChangeError("symphony.config has no readable seed of a key that the running servers trust")
 
 
 def with_entries(claims: dict[str, Any], name: str, *, add: Iterable[str] = (), remove: Iterable[str] = ()) -> None:

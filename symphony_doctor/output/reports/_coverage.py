@@ -19,6 +19,8 @@ _MEANS_TEXTS: Final = {
     Means.ACCOUNT_CREDENTIALS: "ordinary account {account} ({source})",
     Means.META_LOG: "metadata on disk",
 }
+_WITHOUT_LOGIN: Final = frozenset({Means.MONITORING_PORT, Means.META_LOG})
+_NO_SEED: Final = "no login: symphony.config has no account seed that the doctor can use"
 
 
 def access_text(report: Report) -> str:
@@ -48,7 +50,9 @@ def _describe_logins(report: Report) -> str:
         return one_line(text)
     if not text and not _has_only_greetings(report):
         return ""
-    return f"{one_line(text) or 'open ports only'}; no login to the system account"
+    has_login = any(access.means not in _WITHOUT_LOGIN for access in successful)
+    lack = _NO_SEED if report.lacks_account_seed and not has_login else "no login to the system account"
+    return f"{one_line(text) or 'open ports only'}; {lack}"
 
 
 def _has_only_greetings(report: Report) -> bool:

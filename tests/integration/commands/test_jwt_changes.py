@@ -70,8 +70,8 @@ def test_a_temporary_key_keeps_the_claims_of_the_newest_jwt(start: Callable[...,
             foreign = logins(nkey.create_seed(nkey.NkeyKind.OPERATOR), noted)
             own = logins(lab.keys.identity.operator_seed, noted)
             before = held_claims(lab, alice.key)
-            assert "no seed of a key" in await foreign.refusal(JetStreamClient(system), alice.key)
-            for refused, servers, words in ((foreign, 3, "no seed of a key"), (own, 4, "only 3 of 4 servers")):
+            assert "no readable seed" in await foreign.refusal(JetStreamClient(system), alice.key)
+            for refused, servers, words in ((foreign, 3, "no readable seed"), (own, 4, "only 3 of 4 servers")):
                 with pytest.raises(DoctorError, match=words):
                     await refused.log_in(JetStreamClient(system), alice.key, servers)
             assert (held_claims(lab, alice.key), noted) == (before, [])

@@ -81,7 +81,7 @@ def test_the_streams_of_a_deleted_account_do_not_block_a_restart() -> None:
         streams = tuple(replace(each, by_leader=False) if each.account == USER else each for each in cluster.streams)
         return replace(cluster, streams=streams)
 
-    assert "no server leads" in str(stopping(leaderless(healthy()), ["node3"]).unknown)
+    assert "the leader of" in str(stopping(leaderless(healthy()), ["node3"]).unknown)
     assert stopping(leaderless(deleted("node1", "node2")), ["node3"]).unknown == ()
 
 

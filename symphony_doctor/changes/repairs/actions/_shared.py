@@ -52,7 +52,7 @@ def operator_seed_file(cluster: Cluster) -> str | Refusal:
         if not all(peer.is_up for peer in cluster.nodes):
             return NOT_ALL_UP
         return location_of(node, config.value.path)
-    return Refusal("no symphony.config has the seed of a key that the operator lists. Use nsc")
+    return Refusal("no symphony.config has a readable seed of a key that the operator lists. Use nsc")
 
 
 def split_names(text: str) -> tuple[str, ...]:
