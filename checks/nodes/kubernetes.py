@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Generator, Mapping
 
+from msgspec.structs import replace
 from symphony_doctor.api import (
     AnyStep,
     Cluster,
@@ -48,7 +49,7 @@ from symphony_doctor.internal_api import (
 from ..common.causes import anywhere, on_same_node
 from ..common.failure_causes import fatal_line, outdated_fatal_line
 from ..common.wording import listing, verb
-from ..remedies.charts import change_probes
+from ..remedies.charts import change_object, change_probes, patch_arguments
 from ..remedies.commands import container_name, describe_container, report, restart
 
 
@@ -391,11 +392,12 @@ def _group_by_machine_and_zone(pods: Mapping[str, Seen[Pod]]) -> Generator[Gap, 
     affects_requests=RequestEffect.NONE,
 )
 def no_disruption_budget(cluster: Cluster) -> Iterator[Finding | Gap]:
-    """No PodDisruptionBudget protects the pods of the cluster.
+    """No PodDisruptionBudget protects the pods of the cluster, or it allows too many evictions.
 
     What it means: an upgrade of the machines can evict several pods at once. The cluster has no quorum then.
 
-    How it is seen: no PodDisruptionBudget in the namespace selects the pod.
+    How it is seen: no PodDisruptionBudget in the namespace selects the pod. Or its status lets more pods be evicted at
+    once than the quorum can spare, as maxUnavailable 50% does with three pods.
 
     What else it could be: a cluster of one or two nodes, which has no quorum without one of them. It gets no finding.
 
@@ -408,24 +410,31 @@ def no_disruption_budget(cluster: Cluster) -> Iterator[Finding | Gap]:
     for node, seen in pods.items():
         if isinstance(seen.value.budgets, Missing):
             yield Gap(node, seen.value.budgets)
-        elif not seen.value.budgets.value:
+        elif not seen.value.budgets.value or (seen.value.max_evictions or 0) > cluster.size - cluster.majority:
             unprotected_pods[node] = seen
     # a single unprotected pod cannot cost the quorum, and no budget helps a cluster of one or two nodes
     if len(unprotected_pods) < 2 or cluster.size <= 2:  # noqa: PLR2004 - one eviction costs no quorum of three
         return
     first_pod = next(iter(unprotected_pods.values())).value
     namespace = first_pod.namespace
+    title = f"No PodDisruptionBudget protects {listing([*unprotected_pods])}"
+    remedy = Remedy(
+        "Create a PodDisruptionBudget with maxUnavailable: 1 for the labels of these pods",
+        (Inspect(("kubectl", "-n", namespace, "get", "pods", "--show-labels")),),
+    )
+    if budgets := first_pod.budgets.get():
+        title = f"PodDisruptionBudget {budgets[0]} allows {first_pod.max_evictions} evictions at once"
+        patch = patch_arguments("poddisruptionbudget", budgets[0], {"maxUnavailable": 1, "minAvailable": None})
+        remedy = replace(change_object("Allow one eviction at a time", namespace, *patch), follow_ups=())
     yield node_finding(
-        title=f"No PodDisruptionBudget protects {listing([*unprotected_pods])}",
+        title=title,
         detail="An upgrade of the machines can evict several pods at once, which would cost the quorum.",
         subject=Subject("cluster", namespace),
         evidence=(
-            EvidenceEntry(node, seen.where, "a PodDisruptionBudget", "none") for node, seen in unprotected_pods.items()
+            EvidenceEntry(node, seen.where, "one eviction at a time", str(seen.value.max_evictions or "no budget"))
+            for node, seen in unprotected_pods.items()
         ),
-        remedies=Remedy(
-            "Create a PodDisruptionBudget with maxUnavailable: 1 for the labels of these pods",
-            (Inspect(("kubectl", "-n", namespace, "get", "pods", "--show-labels")),),
-        ),
+        remedies=remedy,
     )
 
 

@@ -49,7 +49,7 @@ from ..common.pods import (
     unknown_stateful_sets,
 )
 from ..common.wording import listing, verb
-from ..remedies.charts import change_template
+from ..remedies.charts import change_template, turn_rollout_off
 from ..remedies.commands import describe_container, restart
 
 _UNUSABLE_FILES = ("CF001", "CF006", "CF007", "CF015", "ID005", "RT004", "JS037")
@@ -157,7 +157,7 @@ def _undo(cluster: Cluster, stateful_set: StatefulSet, rollout: Rollout) -> Reme
     """Return the remedy that rolls a StatefulSet back to its last working revision."""
     arguments = ("rollout", "undo", f"statefulset/{stateful_set.name}", f"--to-revision={rollout.former_revision}")
     updated = [node for node, pod in pods_of(cluster) if not pod.is_outdated]
-    title = "Return to the last revision with which all pods were ready"
+    title = "Return to the last revision with which the pods were ready"
     undo = change_template(cluster, stateful_set, title, *arguments, nodes=[node.name for node in updated])
     if "image" in rollout.changed_fields and any(node.is_up for node in updated):
         return replace(undo, preconditions=("Check that the former image can use the data of the new one",))
@@ -234,7 +234,8 @@ def pod_outdated(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     What else it could be: the new template has the same fault. K8011 then reports it for the new pod.
 
-    By hand: delete these pods, the lowest number first. `fix --restart` does so.
+    By hand: delete these pods, the lowest number first. `fix --restart` does so. A pod below rollingUpdate.partition
+    would get its former template again, and so can one without a rollingUpdate block. Then set OnDelete first.
 
     Verify: `kubectl rollout status statefulset NAME` ends.
     """
@@ -265,16 +266,24 @@ def _outdated_pods_finding(
 
     count = len(pod_names)
     restart_in_order = restart(sorted(fields_by_node, key=replacement_rank))
+    remedy = replace(restart_in_order, title=f"Replace {verb(count, 'the pod', 'the pods, one at a time')}")
+    detail = f"The template has a new value of {listing(fields)}, which only a new pod gets."
+    if stateful_set.rollout is not None and not set(pod_names).isdisjoint(stateful_set.rollout.pinned_pods):
+        remedy = turn_rollout_off(stateful_set)
+        detail = (
+            f"The template has a new value of {listing(fields)}. "
+            "Unless rollingUpdate.partition is 0, a new pod would not get it."
+        )
     finding = node_finding(
         title=f"{verb(count, 'Pod', 'Pods')} {listing(pod_names)} still {verb(count, 'has', 'have')} an old "
         f"revision of StatefulSet {stateful_set.name}",
-        detail=f"The template has a new value of {listing(fields)}, which only a new pod gets.",
+        detail=detail,
         subject=Subject("setting", f"{stateful_set.name}/revision"),
         evidence=(
             EvidenceEntry(name, place_of(stateful_set), "the present revision", f"the former {listing(node_fields)}")
             for name, node_fields in fields_by_node.items()
         ),
-        remedies=replace(restart_in_order, title=f"Replace {verb(count, 'the pod', 'the pods, one at a time')}"),
+        remedies=remedy,
     )
     # fields such as volumes decide which files a server gets, so their old values also explain unusable files
     file_symptoms = () if FILE_FIELDS.isdisjoint(fields) else _UNUSABLE_FILES

@@ -5,8 +5,9 @@ from __future__ import annotations
 import json
 from collections.abc import Collection, Mapping, Sequence
 
-from symphony_doctor.api import Cluster, Inspect, Probe, Remedy, Risk, Run
-from symphony_doctor.internal_api import SAME_IN_CHART, StatefulSet, doctor_command, with_rollout_costs
+from msgspec.structs import replace
+from symphony_doctor.api import Cluster, Inspect, Node, Probe, Remedy, Risk, Run
+from symphony_doctor.internal_api import SAME_IN_CHART, StatefulSet, doctor_command, pod_name_of, with_rollout_costs
 
 from ..common.wording import listing
 
@@ -51,13 +52,56 @@ def change_template(
 ) -> Remedy:
     """Return the remedy that gives a StatefulSet another template, with the cost of the rollout that follows.
 
-    ``nodes`` are those whose pods lack that template; by default all do.
+    ``nodes`` are those whose pods lack that template; by default all do. If the rollout would cost the quorum, or would
+    leave out some of these pods, the remedy turns it off first.
     """
     remedy = change_object(title, stateful_set.namespace, *arguments)
-    running = [node.name for node in cluster.nodes if node.is_up and (nodes is None or node.name in nodes)]
-    if not running or not stateful_set.replaces_pods:
+    if not stateful_set.replaces_pods:
         return remedy
-    return with_rollout_costs(remedy, cluster, running)
+    outdated = [node for node in cluster.nodes if nodes is None or node.name in nodes]
+    running = [node for node in outdated if node.is_up]
+    left_out_pods = stateful_set.wanted_pods[: stateful_set.partition]
+    is_partial = any(pod_name_of(cluster, node) in left_out_pods for node in outdated)
+    if is_partial or _would_rollout_cost_quorum(cluster, stateful_set, running):
+        turn_off = turn_rollout_off(stateful_set)
+        return replace(remedy, commands=(*turn_off.commands, *remedy.commands), follow_ups=turn_off.follow_ups)
+    return with_rollout_costs(remedy, cluster, [node.name for node in running]) if running else remedy
+
+
+def _would_rollout_cost_quorum(cluster: Cluster, stateful_set: StatefulSet, running: Sequence[Node]) -> bool:
+    """Tell whether a rollout that restarts the ``running`` nodes would take the quorum from a cluster that has one.
+
+    A rollout goes from the last pod to the first. With the policy Parallel and without maxUnavailable, it waits only
+    for the pods that it has passed (stateful_set_control.go, updateStatefulSet).
+    """
+    down = [node for node in cluster.nodes if node.is_down]
+    spare_nodes = cluster.size - cluster.majority
+    if not running or not spare_nodes or len(down) > spare_nodes:
+        return False
+    if stateful_set.max_unavailable is not None:
+        return min(stateful_set.max_unavailable, len(down) + len(running)) > spare_nodes
+    if stateful_set.starts_in_order:
+        return False
+
+    def ordinal(node: Node) -> int:
+        return stateful_set.ordinal_of(pod_name_of(cluster, node)) or 0
+
+    first_restarted = max(map(ordinal, running))
+    return sum(ordinal(node) < first_restarted for node in down) == spare_nodes
+
+
+def turn_rollout_off(stateful_set: StatefulSet) -> Remedy:
+    """Return the remedy after which Kubernetes replaces no pod by itself, and each new pod has the present template."""
+    strategy = {"updateStrategy": {"type": "OnDelete", "rollingUpdate": None}}
+    patch = patch_arguments("statefulset", stateful_set.name, strategy)
+    return Remedy(
+        "Set updateStrategy to OnDelete, so that each new pod gets the present template",
+        (Run(("kubectl", "-n", stateful_set.namespace, *patch)),),
+        follow_ups=(
+            f"Run {doctor_command('fix', '--restart')}",
+            f"Replace the other pods with {doctor_command('restart')}, and then put the former updateStrategy back",
+        ),
+    )
 
 
 def change_probes(cluster: Cluster, stateful_set: StatefulSet, probes: Sequence[Probe]) -> Remedy:

@@ -128,11 +128,14 @@ class GoverningService(Struct, frozen=True):
 class Rollout(Struct, frozen=True):
     """A change of a StatefulSet's template that has not reached all pods, or has not made all of them ready.
 
-    ``former_revision`` is the number of the last revision with which all pods were ready.
+    ``former_revision`` is the number of the last revision with which all pods were ready. Under OnDelete, it is the
+    newest former revision that a ready pod has.
     """
 
     former_revision: int
     changed_fields: tuple[str, ...]
+    pinned_pods: tuple[str, ...] = ()
+    """the pods that get the former template again when they are deleted, such as those below a partition"""
 
 
 class StatefulSet(Struct, frozen=True):
@@ -161,6 +164,10 @@ class StatefulSet(Struct, frozen=True):
     rollout: Rollout | None = None
     claims: tuple[str, ...] = ()
     """the claims of its pods that are not deleted; none if they are unknown"""
+    partition: int = 0
+    """a rollout leaves out so many of the first pods"""
+    max_unavailable: int | None = None
+    """the pods that a rollout lets be unready at once; with ``None``, it does not count them"""
 
     @property
     def wanted_pods(self) -> tuple[str, ...]:
@@ -227,6 +234,8 @@ class Pod(Struct, frozen=True):
     """it was made from a former template of its StatefulSet"""
     outdated_fields: tuple[str, ...] = ()
     """the fields that differ in the present template; empty if only metadata does, or if they are unknown"""
+    max_evictions: int | None = None
+    """the pods that its PodDisruptionBudget lets be evicted at once; ``None`` without a budget, or if unknown"""
 
     @property
     def files_name(self) -> str:

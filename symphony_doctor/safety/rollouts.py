@@ -38,7 +38,9 @@ def awaiting_rollout(cluster: Cluster, repaired: Collection[str]) -> list[str]:
     if unready.isdisjoint(repaired):
         return []
     running = [node.name for node in cluster.nodes if node.is_up and node.name in pods]
-    return [name for name in running if pods[name].is_outdated and name not in unready]
+    left_out_pods = stateful_set.wanted_pods[: stateful_set.partition]
+    outdated = [name for name in running if pods[name].is_outdated and pods[name].name not in left_out_pods]
+    return [name for name in outdated if name not in unready]
 
 
 def rollout_after_start(cluster: Cluster, name: str) -> tuple[str, ...]:

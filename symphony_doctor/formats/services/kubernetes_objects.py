@@ -525,11 +525,22 @@ class _BudgetSpec(ApiObject, frozen=True):
     selector: Selector | None = None
 
 
+class _BudgetStatus(ApiObject, frozen=True):
+    expected_pods: int = 0
+    desired_healthy: int = 0
+
+
 class BudgetObject(ApiObject, frozen=True):
     """A PodDisruptionBudget."""
 
     metadata: Metadata = field(default_factory=Metadata)
     spec: _BudgetSpec = field(default_factory=_BudgetSpec)
+    status: _BudgetStatus = field(default_factory=_BudgetStatus)
+
+    @property
+    def max_evictions(self) -> int:
+        """Return how many pods may be evicted while all are ready, as the controller has computed it."""
+        return max(0, self.status.expected_pods - self.status.desired_healthy)
 
     def selects(self, labels: dict[str, str]) -> bool:
         """Tell whether it protects a pod with these labels."""

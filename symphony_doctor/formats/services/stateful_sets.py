@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping, Sequence
 from typing import Final
 
@@ -58,8 +59,15 @@ class _Ordinals(ApiObject, frozen=True):
     start: int = 0
 
 
+class _RollingUpdate(ApiObject, frozen=True):
+    partition: int = 0
+    max_unavailable: int | str | None = None
+    """the API server drops it unless the feature MaxUnavailableStatefulSet is on"""
+
+
 class _UpdateStrategy(ApiObject, frozen=True):
     type: str = "RollingUpdate"
+    rolling_update: _RollingUpdate | None = None
 
 
 class _Spec(ApiObject, frozen=True):
@@ -74,7 +82,8 @@ class _Spec(ApiObject, frozen=True):
 
 class _Status(ApiObject, frozen=True):
     current_revision: str = ""
-    """the last revision with which all pods were ready"""
+    """the revision of the last complete RollingUpdate; under OnDelete it does not advance"""
+    current_replicas: int = 0
     update_revision: str = ""
 
 
@@ -136,15 +145,17 @@ class StatefulSetObject(ApiObject, frozen=True):
         history = [revision for revision in revisions if self.owns(revision.metadata)]
         history.sort(key=lambda revision: revision.revision, reverse=True)
         limits_newest_first = (revision.template.container(container).memory_limit for revision in history)
+        own_pods = [pod for pod in pods if self.owns(pod.metadata)]
+        rolling_update = self.spec.update_strategy.rolling_update or _RollingUpdate()
         return StatefulSet(
             namespace=self.metadata.namespace,
             name=self.metadata.name,
             container=container,
             replicas=self.spec.replicas,
-            pods=tuple(pod.metadata.name for pod in pods if self.owns(pod.metadata)),
+            pods=tuple(pod.metadata.name for pod in own_pods),
             first_ordinal=self.spec.ordinals.start,
             starts_in_order=self.spec.replicas > 1 and self.spec.pod_management_policy == "OrderedReady",
-            replaces_pods=self.spec.update_strategy.type == "RollingUpdate",
+            replaces_pods=self._replaces_pods,
             selector=tuple(self.spec.selector.match_labels.items()),
             service_name=self.spec.service_name,
             service=self._governing_service(services),
@@ -153,8 +164,21 @@ class StatefulSetObject(ApiObject, frozen=True):
             memory_limit=settings.memory_limit,
             # the most recent limit that differs from the present one; empty if it has never changed
             former_memory_limit=next((limit for limit in limits_newest_first if limit != settings.memory_limit), ""),
-            rollout=self._rollout(history),
+            rollout=self._rollout(history, own_pods),
+            partition=rolling_update.partition,
+            max_unavailable=self._count_of(rolling_update.max_unavailable),
         )
+
+    @property
+    def _replaces_pods(self) -> bool:
+        return self.spec.update_strategy.type == "RollingUpdate"
+
+    def _count_of(self, amount: int | str | None) -> int | None:
+        """Convert a number or a percentage of the replicas to pods. The controller rounds down, but not below 1."""
+        if not isinstance(amount, str):
+            return amount
+        percent = re.fullmatch(r"([0-9]{1,3})%", amount)
+        return max(1, int(percent[1]) * self.spec.replicas // 100) if percent else None
 
     def _governing_service(self, services: Sequence[ServiceObject] | Missing) -> Evidence[GoverningService]:
         """Describe the Service in ``serviceName``, which gives the pods their DNS names.
@@ -175,11 +199,31 @@ class StatefulSetObject(ApiObject, frozen=True):
         )
         return Seen(governing_service, where)
 
-    def _rollout(self, history: Sequence[RevisionObject]) -> Rollout | None:
-        """Describe the running update of the template; ``None`` if there is none, or a revision is unknown."""
-        revisions = {revision.metadata.name: revision for revision in history}
-        former = revisions.get(self.status.current_revision)
-        present = revisions.get(self.status.update_revision)
-        if former is None or present is None or former is present:
+    def _rollout(self, history: Sequence[RevisionObject], pods: Sequence[PodObject]) -> Rollout | None:
+        """Describe the running update of the template; ``None`` if there is none, or a revision is unknown.
+
+        ``history`` has the newest revision first.
+        """
+        if self._replaces_pods:
+            working = {self.status.current_revision}
+        else:
+            ready_pods = (pod for pod in pods if pod.status.readiness.status == "True")
+            working = {pod.metadata.labels.get(_REVISION_LABEL, "") for pod in ready_pods}
+        working.discard(self.status.update_revision)
+        former = next((revision for revision in history if revision.metadata.name in working), None)
+        present = next(
+            (revision for revision in history if revision.metadata.name == self.status.update_revision), None
+        )
+        if former is None or present is None:
             return None
-        return Rollout(former.revision, former.template.fields_changed_in(present.template))
+        return Rollout(former.revision, former.template.fields_changed_in(present.template), self._pinned_pods())
+
+    def _pinned_pods(self) -> tuple[str, ...]:
+        """Return the pods that the controller creates from the former template again (newVersionedStatefulSetPod)."""
+        if not self._replaces_pods:
+            return ()
+        rolling_update = self.spec.update_strategy.rolling_update
+        # without that block, the limit is the number of former pods that remain after the deletion
+        count = rolling_update.partition if rolling_update else self.status.current_replicas - 1
+        first = self.spec.ordinals.start
+        return tuple(f"{self.metadata.name}-{first + index}" for index in range(min(count, self.spec.replicas)))

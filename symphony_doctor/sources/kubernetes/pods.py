@@ -140,9 +140,12 @@ def _describe_pod(pod: PodObject, container_name: str, objects: _NamespaceObject
     """Convert a pod to the model, with its Services, Ingresses, disruption budgets, zone, StatefulSet and claims."""
     claims = _or_empty(objects.claims)
     deleted_claims = {claim.metadata.name for claim in claims if claim.metadata.deletion_timestamp}
+    budgets = _or_empty(objects.budgets)
+    eviction_limits = [budget.max_evictions for budget in budgets if budget.selects(pod.metadata.labels)]
     described = replace(
         pod.described(container_of(pod, container_name), deleted_claims),
         budgets=_budgets(pod, objects.budgets),
+        max_evictions=min(eviction_limits, default=None),
         services=_services(pod, objects.services, objects.ingresses),
         ingress_routes=_ingress_routes(pod, objects.services, objects.ingresses),
         zone=_zone(pod, objects.machines),

@@ -143,6 +143,13 @@ def test_k8004() -> None:
     assert only("K8004", pods(each=nothing)).title == "No PodDisruptionBudget protects node1, node2 and node3"
 
 
+def test_k8004_a_budget_that_allows_the_loss_of_the_quorum() -> None:
+    finding = only("K8004", pods(each={"max_evictions": 2}))
+    assert finding.title.endswith("allows 2 evictions at once")
+    assert silent("K8004", pods(each={"max_evictions": 1}))
+    assert silent("K8004", pods(5, each={"max_evictions": 2}))
+
+
 def test_k8004_near_miss_one_pod_is_open_or_no_quorum_can_be_kept() -> None:
     """One pod without a budget, and a single node."""
     nothing: dict[str, Any] = {"budgets": Seen((), "poddisruptionbudgets")}

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import pytest
+from msgspec import convert
 from msgspec.structs import replace
+from symphony_doctor.checks.remedies.charts import change_template
 from symphony_doctor.checks.remedies.routes import correct_route
 
 from symphony_doctor.api import (
@@ -22,6 +24,8 @@ from symphony_doctor.api import (
 )
 from symphony_doctor.diagnosis.engine.diagnose import diagnose
 from symphony_doctor.diagnosis.engine.gating import Gating
+from symphony_doctor.formats.services.kubernetes_objects import PodObject
+from symphony_doctor.formats.services.stateful_sets import RevisionObject, StatefulSetObject
 from symphony_doctor.model.instance import Instance
 from symphony_doctor.model.kubernetes import GoverningService, Rollout, StatefulSet
 from symphony_doctor.model.log import FatalLine, FatalReason
@@ -446,3 +450,78 @@ def test_the_start_of_a_failing_pod_keeps_it_if_its_claim_was_deleted(deleted_cl
     pod = replace(POD, mounts=mounts, files_manifest="{}", **KILLED)
     is_deleted = any(command.arguments[-3:] == ("delete", "pod", pod.name) for command in start_pod(pod))
     assert is_deleted != bool(deleted_claim)
+
+
+def described(strategy, current, pod_revisions, ready=(True, True, True)):
+    """Read a StatefulSet whose template is revision 3, as the controller reports it."""
+    owner = [{"kind": "StatefulSet", "name": "symphony"}]
+
+    def spec(number):
+        return {"template": {"spec": {"containers": [{"name": "symphony", "image": f"symphony:{number}"}]}}}
+
+    revisions = [
+        {
+            "metadata": {"name": f"r{number}", "ownerReferences": owner},
+            "revision": number,
+            "data": {"spec": spec(number)},
+        }
+        for number in (1, 2, 3)
+    ]
+    pods = [
+        {
+            "metadata": {"name": name, "ownerReferences": owner, "labels": {"controller-revision-hash": f"r{number}"}},
+            "status": {"conditions": [{"type": "Ready", "status": str(is_ready)}]},
+        }
+        for name, number, is_ready in zip(PODS, pod_revisions, ready, strict=True)
+    ]
+    status = {"currentRevision": f"r{current}", "updateRevision": "r3", "currentReplicas": pod_revisions.count(current)}
+    document = {"metadata": {"name": "symphony"}, "spec": {"replicas": 3, "updateStrategy": strategy, **spec(3)}}
+    return convert({**document, "status": status}, StatefulSetObject).described(
+        "symphony", convert(pods, list[PodObject]), convert(revisions, list[RevisionObject]), ()
+    )
+
+
+@pytest.mark.parametrize(
+    ("pod_revisions", "ready", "former"),
+    [((3, 3, 3), (False, True, True), None), ((3, 2, 2), (False, True, True), 2), ((3, 2, 1), (False, False, True), 1)],
+)
+def test_under_on_delete_only_the_revision_of_a_ready_pod_is_known_to_work(pod_revisions, ready, former):
+    rollout = described({"type": "OnDelete"}, 1, pod_revisions, ready).rollout
+    assert (rollout and rollout.former_revision) == former
+
+
+@pytest.mark.parametrize(
+    ("rolling_update", "is_pinned"), [({"partition": 2}, True), (None, True), ({"partition": 0}, False)]
+)
+def test_k8012_deletes_no_pod_that_would_return_with_its_former_template(rolling_update, is_pinned):
+    rollout = described({"type": "RollingUpdate", "rollingUpdate": rolling_update}, 2, (2, 2, 3)).rollout
+    first = {**NO_IMAGE, "is_outdated": True, "outdated_fields": ("image",)}
+    finding = only("K8012", chart(first, rollout=rollout))
+    assert ("OnDelete" in commands_of(finding)) is is_pinned
+    assert any(step.operation for step in finding.remedies[0].procedure) is not is_pinned
+
+
+@pytest.mark.parametrize(("written", "count"), [(None, None), (2, 2), ("50%", 1), ("10%", 1), ("100%", 3)])
+def test_max_unavailable_is_a_number_of_pods(written, count):
+    assert described({"rollingUpdate": {"maxUnavailable": written}}, 3, (3, 3, 3)).max_unavailable == count
+
+
+@pytest.mark.parametrize(
+    ("stopped", "desired", "is_turned_off"),
+    [
+        ("node1", {}, True),
+        ("node3", {}, False),
+        (None, {}, False),
+        ("node1", {"starts_in_order": True}, False),
+        ("node1", {"max_unavailable": 1}, False),
+        (None, {"max_unavailable": 2}, True),
+        (None, {"partition": 1}, True),
+    ],
+)
+def test_a_printed_change_of_the_template_keeps_the_quorum_and_reaches_every_pod(stopped, desired, is_turned_off):
+    cluster = chart(**desired)
+    if stopped:
+        cluster = changed(cluster, stopped, running=Seen(Running(up=False, how="its pod does not run"), "pod"))
+    remedy = change_template(cluster, replace(STATEFUL_SET, **desired), "Change it", "set", "env")
+    assert ("OnDelete" in str(remedy.commands[0])) is is_turned_off
+    assert bool(remedy.costs) is not is_turned_off
