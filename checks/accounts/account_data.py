@@ -53,6 +53,7 @@ from symphony_doctor.internal_api import (
     node_of,
     one_sample,
     require,
+    server_versions,
 )
 
 from ..common.causes import AT_RISK, DIVIDED, of_same_account, on_same_node
@@ -561,7 +562,7 @@ def resolver_fetch_off(cluster: Cluster, *, margin_seconds: float = 0.1) -> Iter
     What it means: a server requests the JWT of an unknown account from the other servers. After a reload of the
     configuration it no longer does. It then refuses the users of a new account, and creates no replicas for it, until
     the periodic exchange delivers the JWT. A reload does not apply changes of the resolver's interval, timeout and
-    directory either.
+    directory either. nats-server 2.15.4 and later keep fetching, and get no finding.
 
     How it is seen: VARZ reports when the configuration was last loaded. On a server that was never reloaded, this is
     the start time. Without VARZ, the log shows a reload after the last start.
@@ -574,6 +575,8 @@ def resolver_fetch_off(cluster: Cluster, *, margin_seconds: float = 0.1) -> Iter
     """
     servers = yield from require(cluster, lambda node: node.server)
     for node in cluster.nodes:
+        if isinstance(node.version, Seen) and node.version.value not in server_versions.RELOAD_ENDS_FETCHING:
+            continue
         server = servers.get(node.name)
         # VARZ decides if the server has answered, else the log. None means that there was no reload
         evidence = _reload_in_report(node, server, margin_seconds) if server else _reload_in_log(node)

@@ -113,12 +113,12 @@ def _unread_jwts(config: NatsConfig) -> Iterator[Missing]:
         yield lacking
     for located in config.operators:
         if _was_not_read(located.value):
-            yield Missing(EvidenceState.UNREADABLE, located.value.detail, located.where)
+            yield Missing(EvidenceState(located.value.reason), located.value.detail, located.where)
 
 
 def _was_not_read(token: Token | Flaw) -> TypeGuard[Flaw]:
-    """Return whether the configuration names a file that is not here, as in a directory that was copied."""
-    return isinstance(token, Flaw) and token.reason == "unreadable"
+    """Tell whether the doctor cannot verify a JWT, or its file is not here, as in a directory that was copied."""
+    return isinstance(token, Flaw) and (token.reason == "unreadable" or token.is_unread)
 
 
 class _InvalidJwt(NamedTuple):
@@ -136,7 +136,7 @@ def _invalid_jwts(config: NatsConfig) -> Iterator[_InvalidJwt]:
     for located in config.operators:
         token = located.value
         if _was_not_read(token):
-            continue  # its file is not here, which does not make the JWT invalid
+            continue
         flaw = operator_flaw(token)
         if flaw is not None:
             key = token.subject if isinstance(token, Token) else "operator"
@@ -154,7 +154,7 @@ def _invalid_preloaded_jwts(config: NatsConfig, valid_operators: list[Token]) ->
         operator = OperatorIdentity(tuple(token.subject for token in valid_operators), tuple(valid_operators))
     for entry in config.preload:
         flaw = account_flaw(entry.token, entry.account, operator)
-        if flaw is not None:
+        if flaw is not None and not _was_not_read(entry.token):
             yield _InvalidJwt(entry.where, entry.account, flaw)
 
 
@@ -201,7 +201,9 @@ def jwt_expiry(cluster: Cluster, *, soon_days: int = 30) -> Iterator[Finding | G
             remedy = _renew_account(cluster, token, key)
         else:
             subject = Subject("operator", key)
-            detail = "Servers keep running and report it in their logs, but tools refuse to sign with it."
+            detail = (
+                "Servers keep running, but tools refuse to sign with it. nats-server 2.15.4 does not start with it."
+            )
             remedy = _renew_operator(cluster, token, nodes)
         expected = f"valid for at least {soon_days} days"
         yield node_finding(

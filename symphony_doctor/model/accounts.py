@@ -4,12 +4,7 @@ from __future__ import annotations
 
 from msgspec import Struct
 
-from symphony_doctor.model.evidence import EvidenceState
 from symphony_doctor.model.identity import Flaw, Token
-
-_UNREAD = frozenset(
-    map(str, (EvidenceState.TIMED_OUT, EvidenceState.INTERRUPTED, EvidenceState.DENIED, EvidenceState.NOT_ASKED))
-)
 
 
 class AccountFile(Struct, frozen=True):
@@ -33,7 +28,7 @@ class AccountFile(Struct, frozen=True):
     @property
     def is_unread(self) -> bool:
         """Tell whether the file exists but was not read, so that no check may report its JWT as invalid."""
-        return isinstance(self.token, Flaw) and self.token.reason in _UNREAD
+        return isinstance(self.token, Flaw) and self.token.is_unread
 
     def path(self, directory: str) -> str:
         """Return the path of the file in a resolver's directory, for use in evidence."""

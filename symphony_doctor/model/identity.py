@@ -6,7 +6,13 @@ from typing import Generic, TypeVar
 
 from msgspec import Struct
 
+from symphony_doctor.model.reason import EvidenceState
+
 T_co = TypeVar("T_co", covariant=True)
+
+_UNREAD = frozenset(
+    map(str, (EvidenceState.TIMED_OUT, EvidenceState.INTERRUPTED, EvidenceState.DENIED, EvidenceState.NOT_ASKED))
+)
 
 
 class Located(Struct, Generic[T_co], frozen=True):
@@ -98,6 +104,11 @@ class Flaw(Struct, frozen=True):
 
     reason: str
     detail: str
+
+    @property
+    def is_unread(self) -> bool:
+        """Tell whether the JWT was not read or cannot be verified, so that no check may report it as invalid."""
+        return self.reason in _UNREAD
 
 
 class SeedReference(Struct, frozen=True):

@@ -168,6 +168,17 @@ LOGS_UNKNOWN_FIELDS: Final = Versions(
 )
 """By default, a server logs a JetStream request with unknown fields, and accepts it."""
 
+# Accounts
+
+RELOAD_ENDS_FETCHING: Final = Versions(before=("2.15.4",), source="reload.go: reloadOptions, reloadAuthorization")
+"""A reload replaces the resolver by one that is not started, and so fetches no missing account JWTs."""
+
+REFUSES_OLDER_JWTS: Final = Versions(since=("2.15.4",), source="dirstore.go: saveUnlessOlder")
+"""A resolver refuses the push of an account JWT that was issued before the one that it stores."""
+
+REFUSES_EXPIRED_OPERATOR: Final = Versions(since=("2.15.4",), source="jwt.go: validateTrustedOperatorsWithTimeCheck")
+"""A server does not start with an operator JWT that has expired or is not valid yet."""
+
 # Configuration
 
 PROXY_PROTOCOL: Final = Versions(since=("2.12.2",), source="opts.go: proxy_protocol")

@@ -2,12 +2,27 @@
 
 from __future__ import annotations
 
+from symphony_doctor.model import server_versions
 from symphony_doctor.model.certificate import Certificate, PortCertificate, RouteTrust
 from symphony_doctor.model.cluster import Cluster, Node
+from symphony_doctor.model.evidence import Seen
+from symphony_doctor.model.identity import Token
 from symphony_doctor.model.offers import node_options
 from symphony_doctor.model.words import join_names
 from symphony_doctor.safety.chains import incomplete_chains, route_certificates, route_trust
 from symphony_doctor.safety.tls_nodes import with_wrong_name
+
+
+def expired_operator(cluster: Cluster, node: Node) -> str:
+    """Return a clause if the server of a node would refuse to start with its operator JWT by now; else nothing."""
+    if not isinstance(node.version, Seen) or node.version.value not in server_versions.REFUSES_EXPIRED_OPERATOR:
+        return ""
+    operators = node.nats_config.value.operators if isinstance(node.nats_config, Seen) else ()
+    now = cluster.observed_at
+    for token in (operator.value for operator in operators):
+        if isinstance(token, Token) and not (token.not_before or now) <= now <= (token.expires_at or now):
+            return f"nats-server {node.version.value} does not start with an operator JWT that is not valid now"
+    return ""
 
 
 def route_certificate_flaw(cluster: Cluster, node: Node) -> str:

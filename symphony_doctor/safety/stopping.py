@@ -28,7 +28,7 @@ from symphony_doctor.safety.next_start import cannot_start, refused_system_accou
 from symphony_doctor.safety.node_store import denied_data
 from symphony_doctor.safety.only_copies import DataPlacement, OnlyCopy, PlacedConsumer, unknown_origin
 from symphony_doctor.safety.prediction import PossibleLoss, PredictedLoss, Prediction
-from symphony_doctor.safety.rejoining import route_certificate_doubt, route_certificate_flaw
+from symphony_doctor.safety.rejoining import expired_operator, route_certificate_doubt, route_certificate_flaw
 from symphony_doctor.safety.unit_faults import blocking_unit_fault
 
 _NODES_IN_PAIR: Final = 2
@@ -235,8 +235,9 @@ def _with_next_start(effects: StopEffects, cluster: Cluster, running: list[Node]
         # nodes that would start on another node's store, or load an older replica before the newest ones run
         shared_stores=tuple(shared_stores(cluster, [node.name for node in running])),
         older_copies=tuple(_older_replicas(cluster, running)),
-        # nodes whose certificate keeps them from opening their routes again
-        refused=_reasons_by_node(cluster, running, route_certificate_flaw),
+        # nodes whose certificate keeps them from opening their routes again, or whose operator JWT from starting
+        refused=_reasons_by_node(cluster, running, route_certificate_flaw)
+        + _reasons_by_node(cluster, running, expired_operator),
         # pods whose store may not be on a persistent volume
         volatile=_names_where(running, loses_data),
     )

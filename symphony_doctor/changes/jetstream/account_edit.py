@@ -150,6 +150,9 @@ class AccountEdit:
                 copies = await self._read_once()
         self._trusted = copies.trusted
         self._base = max(copies.jwts(), key=issued_at, default=None)
+        if copies.refuses_older:
+            watch.min_issued_at = min(map(issued_at, copies.jwts()), default=0)
+            watch.updates[:] = [update for update in watch.updates if issued_at(update) >= watch.min_issued_at]
         watch.has_news = bool(watch.updates or watch.deletion)
         return copies
 

@@ -28,6 +28,8 @@ class UpdateWatch:
         """the payloads of the doctor's requests"""
         self.has_echo = False
         """one of those has come back, which proves that the watch works"""
+        self.min_issued_at = 0
+        """the servers refuse updates that were issued earlier, in Unix seconds"""
         self.subscriptions: list[Subscription] = []
         self._system = system
 
@@ -48,10 +50,10 @@ class UpdateWatch:
             self.deletion = text
             self.has_news = True
             return
-        # an invalid JWT is ignored, because the servers refuse it too
+        # a JWT that the servers refuse is ignored. Carried over with a new signature, it would undo newer changes
         with suppress(JwtError):
             jwt = decode(text, kind="account")
-            if jwt.signature_valid:
+            if jwt.signature_valid and (jwt.issued_at or 0) >= self.min_issued_at:
                 self.updates.append(jwt)
                 self.deletion = b""  # no deletion is pending
                 self.has_news = True

@@ -10,6 +10,7 @@ from msgspec import Struct, field
 from symphony_doctor.changes.jetstream.client import JetStreamClient
 from symphony_doctor.formats.nats.jwt import Jwt
 from symphony_doctor.formats.nats.jwt_change import JwtChangeError, newest, trusted_jwts
+from symphony_doctor.model import server_versions
 
 UPDATE: Final = "$SYS.REQ.CLAIMS.UPDATE"
 DELETE: Final = "$SYS.REQ.CLAIMS.DELETE"
@@ -36,6 +37,7 @@ class _Operator(Struct):
 
 class _Varz(Struct):
     remotes: int = 0
+    version: str = ""
     trusted_operators_claim: tuple[_Operator, ...] | None = ()
 
     @property
@@ -66,6 +68,8 @@ class ResolverCopies(Struct, frozen=True):
     held: tuple[bytes, ...]
     responded: int
     servers: int
+    refuses_older: bool = False
+    """every resolver refuses a JWT that was issued before the one that it stores"""
 
     def jwts(self, files: Iterable[bytes] = ()) -> list[Jwt]:
         """Return the trusted JWTs of the resolvers and in some files."""
@@ -104,6 +108,7 @@ async def read_copies(system: JetStreamClient, account: str) -> ResolverCopies:
         held=tuple(stored_jwts),
         responded=min(len(reports), len(stored_jwts)),
         servers=server_count,
+        refuses_older=bool(reports) and all(varz.version in server_versions.REFUSES_OLDER_JWTS for varz in reports),
     )
 
 

@@ -256,6 +256,8 @@ def _configured_operator(node: Node) -> Evidence[OperatorIdentity]:
         where = next(entry.where for entry in entries if isinstance(entry.value, Token))
         return Seen(OperatorIdentity(tuple(token.subject for token in tokens), tokens), where)
     first = entries[0]
+    if isinstance(first.value, Flaw) and first.value.is_unread:
+        return Missing.of(Reason.NOT_READ, "the operator JWT", f"is unknown: {first.value.detail}")
     why = f"{first.value.reason}: {first.value.detail}" if isinstance(first.value, Flaw) else "no operator JWT"
     return Missing.of(Reason.INVALID, first.where, f"cannot read the operator in nats.config: {why}")
 

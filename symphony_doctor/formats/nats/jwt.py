@@ -96,6 +96,8 @@ class JwtErrorReason(StrEnum):
     BAD_SIGNATURE = "bad-signature"
     WRONG_TYPE = "wrong-type"
     NEWER_VERSION = "newer-version"
+    POST_QUANTUM = "post-quantum"
+    """It may be valid: nats-server accepts ML-DSA from 2.15.4 on, but the doctor cannot verify it."""
 
 
 class JwtError(ValueError):
@@ -362,6 +364,8 @@ def _check_header(chunk: str) -> None:
     header = _decode_object(chunk, JwtErrorReason.BAD_HEADER, "headers")
     if str(header.get("typ")).upper() != "JWT":
         raise JwtError(JwtErrorReason.BAD_HEADER, "typ is not JWT")
+    if header.get("alg") in ("ML-DSA-44", "ML-DSA-65", "ML-DSA-87"):
+        raise JwtError(JwtErrorReason.POST_QUANTUM, "it is signed with ML-DSA, which the doctor cannot verify")
     if str(header.get("alg")).lower() not in {"ed25519", "ed25519-nkey"}:
         raise JwtError(JwtErrorReason.BAD_HEADER, "alg is not ed25519-nkey: not a JWT of NATS")
 

@@ -7,7 +7,8 @@ from collections.abc import Iterator
 from functools import lru_cache
 from typing import Any
 
-from symphony_doctor.formats.nats.jwt import JetStreamLimits, Jwt, JwtError, decode
+from symphony_doctor.formats.nats.jwt import JetStreamLimits, Jwt, JwtError, JwtErrorReason, decode
+from symphony_doctor.model.evidence import EvidenceState
 from symphony_doctor.model.identity import Flaw, Share, Tier, Token
 from symphony_doctor.sources.node.stream_configs import Interner
 
@@ -27,7 +28,9 @@ class TokenReader:
             try:
                 self._decoded[digest] = token_of(decode(data))
             except JwtError as error:
-                self._decoded[digest] = Flaw(error.reason.value, error.detail)
+                # a JWT that the doctor cannot verify counts as not read, so that nothing replaces it
+                reason = EvidenceState.NOT_ASKED if error.reason is JwtErrorReason.POST_QUANTUM else error.reason
+                self._decoded[digest] = Flaw(reason.value, error.detail)
         return self._decoded[digest]
 
     def count(self) -> int:
