@@ -7,6 +7,7 @@ import hashlib
 import json
 import re
 from collections.abc import Iterator, Mapping, Sequence
+from functools import cache
 from typing import Any
 
 from symphony_doctor.lab import layout
@@ -17,6 +18,9 @@ from .description import GIGABYTE, MEGABYTE, Symphony
 
 _UNQUOTED = re.compile(r"eyJ[\w.-]+|A[A-Z2-7]{55}|nats-route://\S+|[\d.]+:\d+|node\d|symphony-cluster|full")
 """The values that the specification writes without quotes."""
+
+_shared_credentials = cache(credentials)
+"""Each call of ``credentials`` makes another user, but all nodes have one symphony.config."""
 
 
 def placeholders(
@@ -128,7 +132,7 @@ def symphony_config(symphony: Symphony, node: NodeAddress, identity: LabIdentity
         "symphony_jwt": identity.symphony.jwt,
         "symphony_key": identity.symphony.key,
         "system_jwt": identity.system.jwt,
-        "system_credentials": credentials(identity.system, "system"),
+        "system_credentials": _shared_credentials(identity.system, "system"),
         "tls_cert_file": f"{symphony.configuration}/tls/server.pem",
         "tls_key_file": f"{symphony.configuration}/tls/server-key.pem",
         "tls_ca_file": f"{symphony.configuration}/tls/ca.pem",

@@ -81,11 +81,11 @@ class SymphonyLab(HostLab):
 
     async def wait_healthy(self, *, within: float = _HEALTHY_WITHIN) -> None:
         """Wait until each instance is ready, all replicas are current, and the mirrors follow their origins."""
-        await self._wait_ready(within)
+        await self.wait_ready(within)
         await sample_data.wait_current(self, within=within)
         await control.until(lambda: data.idle_mirrors(self), within=within, every=0.5)
 
-    async def _wait_ready(self, within: float = _HEALTHY_WITHIN) -> None:
+    async def wait_ready(self, within: float = _HEALTHY_WITHIN) -> None:
         """Wait for the last line of each start. The readiness endpoint may need a login."""
 
         async def complaint() -> str | None:
@@ -108,7 +108,7 @@ class SymphonyLab(HostLab):
             self._install(node)
         for node in self.state.nodes:
             node.process = self.start_server(node)
-        await self._wait_ready()
+        await self.wait_ready()
         await asyncio.gather(*(startup.wait_until_responding(self.root, self.state, node) for node in self.state.nodes))
         await data.fill(self, self.symphony)
         await self.wait_healthy()
