@@ -13,6 +13,7 @@ from symphony_doctor.model.command import Operation
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.jetstream import Replica, Stream, StreamState, unlisted_accounts
 from symphony_doctor.model.lookup import streams_with_rebuilt_index
+from symphony_doctor.model.mirroring import is_system_view
 from symphony_doctor.model.quorum import has_gateways, quorum_of
 from symphony_doctor.model.raft import peer_id
 from symphony_doctor.safety.gate import AcceptedRisks, Gate, RefusalKind
@@ -32,24 +33,38 @@ def needs_pause(cluster: Cluster, lost: Collection[str]) -> bool:
 
     Normally it waits until all peers are up before it restarts a node. Waiting cannot help if the missing peers never
     return, and removing them needs the system account first. ``lost`` are the nodes that are permanently lost. The loss
-    of quorum is never accepted in a cluster with gateways, or with a replicated stream in memory.
+    of quorum is never accepted in a cluster with gateways.
     """
-    if not _lacks_only_lost_peers(cluster, lost):
+    if has_gateways(cluster):
         return False
-    return not _has_replicated_memory_stream(cluster) and not has_gateways(cluster)
-
-
-def _lacks_only_lost_peers(cluster: Cluster, lost: Collection[str]) -> bool:
-    """Tell whether the meta group misses peers, although all nodes except the ``lost`` ones are up and connected."""
     has_stale_peers = quorum_of(cluster).size > cluster.size
     lacks_peers = has_stale_peers or any(node.is_down for node in cluster.nodes)
     surviving = [node for node in cluster.nodes if node.name not in lost]
     return lacks_peers and all(node.is_up and not is_cut_off(cluster, node) for node in surviving)
 
 
-def _has_replicated_memory_stream(cluster: Cluster) -> bool:
-    """Tell whether a replicated stream is in memory. After a restart, its election can need every one of its peers."""
-    return any(not stream.config.is_file and stream.config.num_replicas != 1 for stream in cluster.streams)
+def endangered_memory_streams(cluster: Cluster, node: Node) -> list[str]:
+    """Return the streams in memory that have a replica on a node, and lack another one.
+
+    The node comes back empty. An election then needs every peer, and once the missing one is replaced, the two empty
+    replicas can outvote the messages. Views of system buckets do not count, because their origin refills them.
+    """
+    nodes_up = {member.name for member in cluster.nodes if member.is_up}
+    stream_names = []
+    for stream in cluster.streams:
+        config = stream.config
+        if config.is_file or is_system_view(config.mirror or "", config.storage):
+            continue
+        holders = _replica_nodes(cluster, stream)
+        if node.name in holders and len(holders & nodes_up) < config.num_replicas:
+            stream_names.append(stream.name)
+    return stream_names
+
+
+def _replica_nodes(cluster: Cluster, stream: Stream) -> set[str]:
+    """Return the nodes that list a stream, are assigned to it, or are among the followers that its leader reports."""
+    followers = {replica.name for replica in stream.state.replicas} if stream.state is not None else set()
+    return {node.name for node in cluster.nodes if node.peer_name in followers} | stream.listed_by | stream.assigned
 
 
 def accepted_risks_of_restart(cluster: Cluster, node: Node, *, pauses: bool) -> AcceptedRisks:
@@ -86,6 +101,8 @@ def refusal_of_key_restart(gate: Gate, node: Node, operation: Operation, *, paus
         return reason
     if streams := _streams_stored_only_on(cluster, node):
         return f"{name} must not {operation} now: no other node has the files of {streams[0]}"
+    if pauses and (streams := endangered_memory_streams(cluster, node)):
+        return f"{name} must not {operation} now: memory stream {streams[0]} lacks a replica, and could be lost"
     if risk := _risk_of_incomplete_leader(cluster, node):
         return f"{name} must not {operation} now: {risk}"
     accepted_risks = accepted_risks_of_restart(cluster, node, pauses=pauses)

@@ -90,7 +90,8 @@ async def plan_key_after_catch_up(session: ChangeSession) -> KeyPlan | Refusal:
     """
 
     def plan() -> KeyPlan | Refusal:
-        return plan_key(session.cluster, session.access, session.shells)
+        # a person can accept the pause that a stale peer makes necessary, but --yes alone does not
+        return plan_key(session.cluster, session.access, session.shells, lost=() if session.dialogue.can_ask else None)
 
     first_plan = plan()
     gate = Gate(session.cluster, is_preview=True)

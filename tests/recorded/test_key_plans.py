@@ -36,13 +36,41 @@ def test_a_quorum_is_given_up_only_for_a_peer_that_never_returns():
     assert not planned("r1-bucket", lost=()).pauses
 
 
-def test_no_quorum_is_given_up_with_replicas_in_memory():
-    def in_memory(cluster):
-        first = next(each for each in cluster.streams if each.config.num_replicas > 1)
-        config = replace(first.config, name="cache", storage="memory")
-        return replace(cluster, streams=(*cluster.streams, replace(first, config=config)))
+def test_without_consent_to_the_pause_the_refusal_has_the_command_that_removes_the_peer():
+    reason = planned("ghost-peer").reason
+    assert reason.endswith("fix --select JS007 --restart --allow-pause --system-key --ssh")
+    assert "Repair that first" not in reason
 
-    assert isinstance(planned("ghost-peer", change=in_memory, lost=()), Refusal)
+
+def with_memory_stream(*holders, mirror=None):
+    """Return a change that adds a stream with three replicas in memory, which some nodes have."""
+
+    def change(cluster):
+        first = next(stream for stream in cluster.streams if stream.config.num_replicas == 3)
+        config = replace(first.config, name="cache", storage="memory", mirror=mirror)
+        cache = replace(first, config=config, state=None, listed_by=frozenset(), assigned=frozenset(holders))
+        return replace(cluster, streams=(*cluster.streams, cache))
+
+    return change
+
+
+def test_no_node_restarts_that_has_a_memory_stream_with_a_missing_replica():
+    refusal = planned("ghost-peer", change=with_memory_stream("node1", "node2"), lost=())
+    assert "memory stream cache lacks a replica" in refusal.reason
+    assert "quorum" not in refusal.reason
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        with_memory_stream("node1", "node2", "node3"),
+        with_memory_stream("node2", "node3"),
+        with_memory_stream("node1", "node2", mirror="KV_symphony_roles"),
+    ],
+    ids=["all replicas", "on other nodes", "view of a system bucket"],
+)
+def test_other_memory_streams_do_not_prevent_the_pause(change):
+    assert planned("ghost-peer", change=change, lost=()).pauses
 
 
 @pytest.mark.parametrize("restarting", [(), ("node1", "node2")])

@@ -35,6 +35,7 @@ from symphony_doctor.safety.lost_machines import is_host_unreachable
 from symphony_doctor.safety.recovery import server_id
 from symphony_doctor.safety.system_account_restart import (
     accepted_risks_of_restart,
+    endangered_memory_streams,
     is_cut_off,
     lacking_files,
     needs_pause,
@@ -48,7 +49,7 @@ _ADD_KEY_LINE: Final = (
     "Add a signing key to the system account, with the operator's seed. It stays until `fix undo`. "
     "Open JetStream requests can time out."
 )
-_PAUSE_LINE: Final = "A peer is missing already, so writes can fail until the restart is over."
+PAUSE_COST: Final = "A peer is missing already, so the quorum is lost while one node restarts, and writes can fail"
 
 
 class KeyFailed(NotDoneError):  # noqa: N818 - named by what it is
@@ -215,29 +216,35 @@ def _plan_extra_restart(
     gate = Gate(cluster, is_preview=True)
     cheapest_first = sorted(candidates.values(), key=lambda candidate: _restart_cost(gate, access, candidate.node))
 
+    ways = (False, True) if needs_pause(cluster, lost or ()) else (False,)
+    # only the last way explains a refusal: without a pause, the reason would be the peer that is to be removed
     refusal_by_node = {}
-    for node, shell, why_unsuitable in cheapest_first:
-        refusal = why_unsuitable or refusal_of_key_restart(gate, node, operation_for(node))
-        if not refusal:
-            return KeyPlan(node.name, is_extra=True, lines=(_ADD_KEY_LINE, *_restart_lines(gate, node, shell)))
-        refusal_by_node[node.name] = refusal
-
-    if lost is not None and needs_pause(cluster, lost):
-        plan = _plan_restart_with_pause(gate, cheapest_first)
-        if plan is not None:
-            return plan
+    for pauses in ways:
+        for node, shell, why_unsuitable in cheapest_first:
+            if pauses and not node.is_up:
+                continue
+            refusal = why_unsuitable or refusal_of_key_restart(gate, node, operation_for(node), pauses=pauses)
+            if refusal:
+                refusal_by_node[node.name] = refusal
+                continue
+            lines = (_ADD_KEY_LINE, *_restart_lines(gate, node, shell))
+            if not pauses:
+                return KeyPlan(node.name, is_extra=True, lines=lines)
+            if lost is None:
+                return _refusal_of_pause(cluster)
+            return KeyPlan(node.name, is_extra=True, lines=(*lines, f"{PAUSE_COST}."), pauses=True)
     return _refusal(gate, access, candidates, refusal_by_node, lost or ())
 
 
-def _plan_restart_with_pause(gate: Gate, candidates: Sequence[_Candidate]) -> KeyPlan | None:
-    """Plan the restart of the first running candidate that is safe if writes may pause. ``None`` if there is none."""
-    for node, shell, why_unsuitable in candidates:
-        if not node.is_up or why_unsuitable:
-            continue
-        if not refusal_of_key_restart(gate, node, Operation.RESTART, pauses=True):
-            lines = (_ADD_KEY_LINE, *_restart_lines(gate, node, shell), _PAUSE_LINE)
-            return KeyPlan(node.name, is_extra=True, lines=lines, pauses=True)
-    return None
+def _refusal_of_pause(cluster: Cluster) -> Refusal:
+    """Return the refusal of a restart that costs the quorum only because of a stale peer, with the way out."""
+    ssh = ("--ssh",) if any(node.directory is None for node in cluster.nodes) else ()
+    removal = doctor_line("fix --select JS007 --restart --allow-pause --system-key", *ssh)
+    return Refusal(
+        "access to the system account needs one restart of a node. With a stale peer, that stops writes for some "
+        f"seconds. To accept this and remove the peer, run:\n  {removal}",
+        frozenset({("JS007", "")}),
+    )
 
 
 def _restart_cost(gate: Gate, access: RepairAccess, node: Node) -> tuple[bool, int, bool]:
@@ -324,6 +331,8 @@ def _refusal_advice(
         if would_lose_data:
             # `--system-key` lets that restart, with its confirmed loss, add the key too
             return f"Let the owners scale that data to 3 replicas, or give it up with `restart {name} --system-key`"
+    if any(endangered_memory_streams(gate.cluster, candidate.node) for candidate in candidates.values()):
+        return "Start the missing node again, or let the owners save and delete such streams"
     return "Repair that first"
 
 

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.changes.repairs.plan import is_choice
 from symphony_doctor.changes.session.repair_options import RepairOptions
+from symphony_doctor.changes.session.system_access import PAUSE_COST
 from symphony_doctor.diagnosis.engine.isolation import log_traceback
 from symphony_doctor.diagnosis.engine.load import load_actions
 from symphony_doctor.diagnosis.engine.providers import BUILT_IN_ACTIONS, BUILT_IN_ORIGIN
@@ -47,6 +48,8 @@ class _OfferContext(NamedTuple):
     """the options of the repair that has just run, or else the defaults"""
     attempted: Collection[str]
     """the IDs of the findings that this repair has dealt with"""
+    selected: Collection[str]
+    """the IDs of the findings that its options select"""
     common_options: tuple[str, ...]
     """the arguments with which each command ends"""
 
@@ -85,7 +88,8 @@ def with_fix_commands(
     given = given or RepairOptions(credentials=request.repair_credentials)
     planner = Planner(cluster, request, given, load_actions([BUILT_IN_ACTIONS]).actions, services)
     common_options = (*_verify_options(cluster, request), *given.service_options, *_lost_options(given), *options)
-    context = _OfferContext(planner, request, given, attempted, common_options)
+    selected = given.findings or {root.id for root in report.roots if not is_choice(root)}
+    context = _OfferContext(planner, request, given, attempted, selected, common_options)
     sample_size = _sample_size(cluster)
 
     changed_by_id = {
@@ -116,7 +120,7 @@ def _try_selections(
         repaired_ids = _worth_offering(whole_plan, context.given, context.attempted)
         if any(reported.id in repaired_ids and _is_default_repair(reported) for reported in sample):
             results.default_plans.append(whole_plan)
-        flags = (*Permit.options(whole_plan.permits), *_credential_options([whole_plan], context.request))
+        flags = (*Permit.options(whole_plan.permits), *_options_of_steps([whole_plan], context))
         selected = _with_follow_ups(selection, sample)
         command = ("symphony-doctor", "fix", "--select", selected, *flags, *context.common_options)
         results.offered_by_id.update(_offers(findings, sample, whole_plan, repaired_ids, command))
@@ -133,7 +137,7 @@ def _with_command_for_all(report: Report, context: _OfferContext, plans: Sequenc
     permits = _permits_for_all(report, plans, context.planner)
     if context.attempted and _has_just_run(permits, context.given):
         return report
-    flags = (*Permit.options(permits), *_credential_options(plans, context.request))
+    flags = (*Permit.options(permits), *_options_of_steps(plans, context))
     return replace(report, repair_arguments=("symphony-doctor", "fix", *flags, *context.common_options))
 
 
@@ -286,10 +290,11 @@ def _offers(
     """
     action_by_id = _repair_actions(findings, sample, whole_plan, repaired_ids)
     refusals = {refused_step.finding: refused_step for refused_step in whole_plan.plan.refused_steps}
+    costs = (PAUSE_COST,) if whole_plan.key is not None and whole_plan.key.pauses else ()
     offered = {}
     for reported in findings:
         if reported.id in action_by_id:
-            offered[reported.id] = _with_command(reported, action_by_id[reported.id], command)
+            offered[reported.id] = _with_command(reported, action_by_id[reported.id], command, costs)
         elif reported.id in refusals:
             remedies = [_with_refusal(remedy, refusals[reported.id]) for remedy in reported.finding.remedies]
             offered[reported.id] = reported.with_remedies(remedies)
@@ -326,8 +331,10 @@ def _actions_by_kind(
     return {_kind(reported): planned_actions.get(reported.id) for reported in sample if reported.id in repaired_ids}
 
 
-def _with_command(reported: ReportedFinding, action: str | None, command: tuple[str, ...]) -> ReportedFinding:
-    """Put a command of `fix` into the remedy that has the planned ``action``, or else into the first remedy.
+def _with_command(
+    reported: ReportedFinding, action: str | None, command: tuple[str, ...], costs: tuple[str, ...]
+) -> ReportedFinding:
+    """Put a command of `fix` and its further ``costs`` into the remedy with the planned ``action``, or the first one.
 
     ``action`` is ``PROCEDURE`` for a remedy that names no action, and ``None`` if the finding has no planned step. In
     both cases, a remedy that rebuilds a node moves to the front, because the screen shows only the first remedy. A
@@ -337,7 +344,8 @@ def _with_command(reported: ReportedFinding, action: str | None, command: tuple[
     if action in {PROCEDURE, None}:
         remedies = tuple(sorted(remedies, key=lambda remedy: not remedy.rebuilds))
     chosen = _remedy_with_action(remedies, action)
-    offer = replace(chosen, fix_arguments=command, commands=chosen.commands or (Command(command),))
+    commands = chosen.commands or (Command(command),)
+    offer = replace(chosen, fix_arguments=command, commands=commands, costs=(*chosen.costs, *costs))
     return reported.with_remedies(offer if remedy is chosen else remedy for remedy in remedies)
 
 
@@ -427,6 +435,22 @@ def _lost_options(given: RepairOptions) -> Iterator[str]:
     """Yield ``--lost NAME`` for each node that the user has declared lost."""
     for name in given.lost:
         yield from ("--lost", name)
+
+
+def _options_of_steps(plans: Sequence[WholePlan], context: _OfferContext) -> Iterator[str]:
+    """Yield the options that the steps of some plans need beside their permits: credentials and confirmations.
+
+    A loss is confirmed only in an offer after `fix --yes`, which has just shown that step and could not ask. Without
+    the confirmation, the offer would repeat the command that has just failed.
+    """
+    yield from _credential_options(plans, context.request)
+    names: set[str] = set()
+    for whole_plan in plans:
+        if context.given.yes and whole_plan.permits <= permits_of(context.given):
+            steps = whole_plan.plan.steps
+            names.update(planned.step.confirm for planned in steps if planned.finding in context.selected)
+    for name in sorted(filter(None, names)):
+        yield f"--yes-destructive={name}"
 
 
 def _credential_options(plans: Sequence[WholePlan], request: Request) -> Iterator[str]:
