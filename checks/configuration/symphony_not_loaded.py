@@ -21,6 +21,7 @@ from symphony_doctor.api import (
 )
 from symphony_doctor.internal_api import (
     clock_offset,
+    dropped_settings,
     gaps_in,
     is_written_since_start,
     node_finding,
@@ -41,8 +42,8 @@ _NO_START = Missing.of(Reason.LACKS, name="the host", detail="start time that ca
 def symphony_not_loaded(cluster: Cluster) -> Iterator[Finding | Gap]:
     """Yield findings for running instances whose symphony.config was written after their start.
 
-    An instance that announces another OIDC issuer than its file has gets a warning. For the others, the doctor cannot
-    see whether the content is new, so they share one note.
+    An instance that shows another OIDC issuer or UI port than its file has gets a warning. For the others, the doctor
+    cannot see whether the content is new, so they share one note.
     """
     possibly_outdated_nodes = []
     for node in _nodes_that_keep_running(cluster):
@@ -53,6 +54,9 @@ def symphony_not_loaded(cluster: Cluster) -> Iterator[Finding | Gap]:
         outdated_issuer = _outdated_issuer(node)
         if outdated_issuer is not None:
             yield from _report_outdated_issuer(node, outdated_issuer, is_file_newer=is_file_newer)
+        elif is_file_newer and _has_other_ui_port(cluster, node):
+            closed_port = EvidenceEntry(node.name, node.ui.where, "the UI, at network.uiport", "connection refused")
+            yield _not_loaded_finding(node, closed_port, "Nothing listens on its network.uiport.")
         elif is_file_newer and not _was_only_rewritten(cluster, node):
             possibly_outdated_nodes.append(node)
     if possibly_outdated_nodes:
@@ -74,7 +78,13 @@ def _report_outdated_issuer(
     if is_file_newer is None:
         yield Gap(node.name, _NO_START)
     elif is_file_newer:
-        yield _former_issuer_finding(node, evidence)
+        yield _not_loaded_finding(node, evidence, "oidc.issuer has changed since Symphony started.")
+
+
+def _has_other_ui_port(cluster: Cluster, node: Node) -> bool:
+    """Tell whether the UI port in an edited file is closed. CF019 reports the edits that must not be loaded."""
+    is_closed = isinstance(node.ui, Missing) and node.ui.reason is Reason.REFUSED
+    return is_closed and node.is_up and not dropped_settings(cluster, node)
 
 
 def _outdated_issuer(node: Node) -> EvidenceEntry | None:
@@ -118,10 +128,10 @@ def _time_evidence(node: Node) -> EvidenceEntry:
     return EvidenceEntry(node.name, node.symphony_config.where, f"before the start at {started}", f"written {written}")
 
 
-def _former_issuer_finding(node: Node, outdated: EvidenceEntry) -> Finding:
+def _not_loaded_finding(node: Node, outdated: EvidenceEntry, sign: str) -> Finding:
     return node_finding(
         title=f"Symphony on {node.name} does not use the present symphony.config yet",
-        detail="oidc.issuer has changed since Symphony started. The change has no effect until Symphony restarts.",
+        detail=f"{sign} The change has no effect until Symphony restarts.",
         subject=Subject("file", f"{node.name}/{_FILE}"),
         evidence=(outdated, _time_evidence(node)),
         remedies=restart((node.name,), "it then loads symphony.config"),

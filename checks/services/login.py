@@ -68,7 +68,7 @@ def bootstrap_mode(cluster: Cluster) -> Iterator[Finding | Gap]:
     change = "set rbac.admin_group to the OIDC group of your administrators"
     precondition = "Make sure that your own user is in that group"
     yield node_finding(
-        title=f"Every user is an administrator: Symphony on {listing(in_bootstrap)} is in bootstrap mode",
+        title=f"symphony.config on {listing(in_bootstrap)} makes every user an administrator: bootstrap mode",
         detail=detail,
         subject=Subject("setting", f"{_FILE}/rbac.admin_group"),
         evidence=(

@@ -7,13 +7,17 @@ doctor reached its client port.
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from symphony_doctor.diagnosis.assemble.addresses import RouteMap
 from symphony_doctor.diagnosis.assemble.missing_reasons import as_unknown
 from symphony_doctor.formats.host_port import host_port
 from symphony_doctor.model.certificate import Port
 from symphony_doctor.model.cluster import Node
 from symphony_doctor.model.evidence import Evidence, EvidenceState, Missing, Reason, Seen
+from symphony_doctor.model.file_times import has_later_time_than_start
 from symphony_doctor.model.listeners import ALL_INTERFACES, DEFAULT_UI_PORT, Listeners
+from symphony_doctor.model.services import Ui
 
 
 def listeners_of(node: Node, server_name: Evidence[str], routes: RouteMap) -> Evidence[Listeners]:
@@ -66,8 +70,21 @@ def _addresses_of(node: Node, routes: RouteMap) -> list[str]:
     return addresses
 
 
+def ui_of_instance(node: Node, at_written_port: Evidence[Ui]) -> Evidence[Ui]:
+    """Return what the port in symphony.config shows about the UI of a node's instance.
+
+    A running Symphony keeps the file that it has started with. So a closed port in a newer file says nothing about it.
+    """
+    is_closed = isinstance(at_written_port, Seen) and at_written_port.value.refused
+    if is_closed and has_later_time_than_start(node, "symphony.config"):
+        return replace(Missing.of(Reason.REFUSED, at_written_port.where), state=EvidenceState.NOT_ASKED)
+    return at_written_port
+
+
 def _ui_port(node: Node) -> Evidence[int]:
     """Return the port of the UI from symphony.config, or the default if that file does not set one."""
+    if isinstance(node.ui, Missing) and node.ui.reason is Reason.REFUSED:
+        return node.ui
     config = node.symphony_config
     if isinstance(config, Missing):
         return as_unknown(config)

@@ -31,6 +31,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.diagnosis.assemble.addresses import RouteMap, lacks_route_port, split
 from symphony_doctor.diagnosis.assemble.foreign import stored_peers
+from symphony_doctor.diagnosis.assemble.listeners import ui_of_instance
 from symphony_doctor.diagnosis.assemble.node_draft import NodeDraft, drafts_from_files, empty_draft, with_absent_pods
 from symphony_doctor.diagnosis.assemble.scope import RunScope
 from symphony_doctor.formats.nats.addresses import route_address
@@ -216,7 +217,10 @@ def with_ui(members: list[NodeDraft], answers: Iterable[UiAnswers]) -> list[Node
     completed = []
     for member in members:
         ui = by_directory.get(member.directory or "") or by_client_url.get(member.node.client_url or "")
-        completed.append(member if ui is None else replace(member, node=replace(member.node, ui=ui)))
+        if ui is None:
+            completed.append(member)
+        else:
+            completed.append(replace(member, node=replace(member.node, ui=ui_of_instance(member.node, ui))))
     return completed
 
 
