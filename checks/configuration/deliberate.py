@@ -79,7 +79,7 @@ def _may_be_chosen(cluster: Cluster, name: str, path: tuple[str, ...], settings:
 
 def is_key(cluster: Cluster, name: str, setting: Setting) -> bool:
     """Tell whether a setting of the node ``name`` is part of the cluster's identity: a seed, JWT, password or salt."""
-    if _is_seed_or_jwt(cluster, name, setting):
+    if is_seed_or_jwt(cluster, name, setting.where):
         return True
     group = setting.path[0].lower()
     # the secrets in oidc, rbac and naming come from the OIDC provider, and are not part of the cluster's identity
@@ -91,13 +91,13 @@ def is_key(cluster: Cluster, name: str, setting: Setting) -> bool:
     return is_store_key or (setting.secret and is_named_like_key)
 
 
-def _is_seed_or_jwt(cluster: Cluster, name: str, setting: Setting) -> bool:
-    """Tell whether a setting is at a place where the node's symphony.config contains a seed or a JWT."""
+def is_seed_or_jwt(cluster: Cluster, name: str, where: str) -> bool:
+    """Tell whether the symphony.config of the node ``name`` has a seed or a JWT at the place of a setting."""
     config = node_of(cluster, name).symphony_config
     if not isinstance(config, Seen):
         return False
     places_of_keys = {seed.where for seed in config.value.seeds} | {token.where for token in config.value.tokens}
-    return setting.where in places_of_keys
+    return where in places_of_keys
 
 
 def _key_to_spread(

@@ -27,15 +27,19 @@ from symphony_doctor.api import (
     check,
     differences,
 )
-from symphony_doctor.internal_api import is_unusable, node_finding
+from symphony_doctor.internal_api import is_unusable, is_written_since_start, node_finding
 
 from ..common.causes import IDENTITY, of_subject_on_node, on_same_node
 from ..common.terminating import require_staying, terminating
 from ..common.unread import if_outvoted
 from ..common.wording import Settings, comparable_secrets, listing
 from ..remedies.commands import edit
-from .deliberate import first_lacking, is_key, with_choice_of_value, without_list_index
+from .deliberate import first_lacking, is_key, is_seed_or_jwt, with_choice_of_value, without_list_index
 from .false_majority import is_misspelt, with_trustworthy_model
+
+_DOCUMENTED_GROUPS = frozenset({"naming", "oidc", "rbac"})
+_MIN_OWN_VALUES = 3
+"""With two nodes, one mistake gives each of them a value of its own."""
 
 
 @check(
@@ -61,7 +65,8 @@ def config_drift(cluster: Cluster) -> Iterator[Finding | Gap]:
     newer one and its node works, you choose: the report has one command that reverts the change, and one that copies it
     to the other nodes. Keys and the salt are never copied that way. A missing or empty value is not such a change.
     If most nodes lack a key and their files are newer, the remedy copies it from the node that still has it. A seed or
-    a JWT that is not valid is never copied over a valid one.
+    a JWT that is not valid is never copied over a valid one. An undocumented key with which each node runs with a value
+    of its own is only information: Symphony may have written it.
 
     By hand: copy the correct value from another node, keep network.uiport, and restart the instance.
 
@@ -75,7 +80,29 @@ def config_drift(cluster: Cluster) -> Iterator[Finding | Gap]:
     settings = yield from comparable_secrets(settings, fingerprints)
     file_paths = {name: config.where for name, config in configs.items()}
     for difference in differences(settings, ignore=lambda path: path == ("network", "uiport")):
-        yield _file_difference_finding(cluster, "symphony.config", difference, file_paths, settings)
+        if _may_be_own_value(cluster, difference):
+            remedy = Remedy("Do not copy the value unless Symphony's documentation says that it is shared", ())
+            finding = _difference_finding(cluster, "symphony.config", difference, file_paths, remedy)
+            yield replace(finding, detail="Each node runs with a value of its own.", severity=Severity.INFO)
+        else:
+            yield _file_difference_finding(cluster, "symphony.config", difference, file_paths, settings)
+
+
+def _may_be_own_value(cluster: Cluster, difference: SettingDifference) -> bool:
+    """Tell whether Symphony may have written a setting for each node, such as an ID or a seed that it has encrypted.
+
+    That is an undocumented key with another value on each of three or more nodes, which all run with their files.
+    """
+    is_documented = difference.path[0].lower() in _DOCUMENTED_GROUPS or "salt" in difference.key.lower()
+    values = {shown for shown, _ in difference.values.values()}
+    if is_documented or len(values) < max(cluster.size, _MIN_OWN_VALUES):
+        return False
+    for node in cluster.nodes:
+        _, where = difference.values[node.name]
+        is_edited = is_written_since_start(cluster, node, "symphony.config")
+        if not node.is_up or is_edited or is_seed_or_jwt(cluster, node.name, where):
+            return False
+    return True
 
 
 def _without_empty_groups(settings: tuple[Setting, ...]) -> tuple[Setting, ...]:

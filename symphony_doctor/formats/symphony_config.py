@@ -121,8 +121,10 @@ def _masked_display(leaf: Leaf, text: str, fingerprint: Fingerprint) -> str | No
         display = harmless.masked(text, fingerprint, names)
         if not isinstance(leaf.value, str):
             # the type is included, because the number 1 and the text "1" must not have the same fingerprint. `Unlisted`
-            # keeps the doctor from searching documents for such a common value
-            display = fingerprint(Unlisted(f"{type(leaf.value).__name__} {text}"))
+            # keeps the doctor from searching documents for such a common value.
+            # The position in a list is included too: a list of bytes must not show which of them are equal
+            indexes = "".join(f" {key}" for key in leaf.path if isinstance(key, Index))
+            display = fingerprint(Unlisted(f"{type(leaf.value).__name__} {text}{indexes}"))
         return display
 
     # a value of an allowed shape can still have a secret part, such as the password in a URL

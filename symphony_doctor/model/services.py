@@ -14,6 +14,7 @@ from symphony_doctor.model.server import Greeting
 _HEALTHY: Final = 200
 _DEGRADED: Final = 503
 """The two HTTP statuses that Symphony documents. Any other can come from a login, a proxy or another version."""
+_BAD_REQUEST: Final = 400
 
 
 class UiAnswer(Struct, frozen=True):
@@ -47,6 +48,8 @@ class UiAnswer(Struct, frozen=True):
         response = f"HTTP {self.status}"
         if self.is_other_format:
             response = "something other than plain HTTP" if self.status is None else "a web page"
+        if self.status == _BAD_REQUEST:
+            response += " (as a port with TLS does)"
         missing = Missing.of(Reason.UNEXPECTED_RESPONSE, self.path, f"{response}, which Symphony does not document")
         # the read has not failed, so it must not change the exit status
         return replace(missing, state=EvidenceState.NOT_ASKED)

@@ -8,7 +8,7 @@ from typing import Final
 from msgspec import Struct, field
 
 from symphony_doctor.changes.jetstream.client import JetStreamClient
-from symphony_doctor.formats.nats.jwt import Jwt
+from symphony_doctor.formats.nats.jwt import Jwt, is_post_quantum
 from symphony_doctor.formats.nats.jwt_change import JwtChangeError, newest, trusted_jwts
 from symphony_doctor.model import server_versions
 
@@ -82,6 +82,8 @@ class ResolverCopies(Struct, frozen=True):
             raise JwtChangeError(f"only {self.responded} of {expected} servers reported their operator and their JWT")
         if not any(self.held):
             raise JwtChangeError("no resolver has it; the account may have been deleted")
+        if any(map(is_post_quantum, self.held)):
+            raise JwtChangeError("a resolver has it with an ML-DSA signature, which the doctor cannot verify")
 
     def newest(self, servers: int, files: Iterable[bytes] = ()) -> Jwt:
         """Return the JWT that a change must start from. Raises ``JwtChangeError``."""

@@ -288,6 +288,15 @@ def decode(text: str | bytes, kind: str | None = None) -> Jwt:
     )
 
 
+def is_post_quantum(text: str | bytes) -> bool:
+    """Tell whether a JWT is signed with ML-DSA. `decode` refuses it, although a server may accept it."""
+    try:
+        decode(text)
+    except JwtError as error:
+        return error.reason is JwtErrorReason.POST_QUANTUM
+    return False
+
+
 def _split_token(token: str) -> list[str]:
     """Return the three parts of a JWT. Raises JwtError, as TRUNCATED if the text is the start of a JWT."""
     parts = token.split(".")

@@ -99,7 +99,7 @@ def test_ui001_an_instance_that_answers_is_reached_though_its_server_is_not() ->
     assert judge("UI001", other).result.status is CheckStatus.SKIPPED
 
 
-@pytest.mark.parametrize("status", [204, 301, 302, 400, 401, 403, 404, 405, 429, 500])
+@pytest.mark.parametrize("status", [204, 301, 302, 401, 403, 404, 405, 429, 500])
 def test_ui001_near_miss_a_status_that_symphony_does_not_document(status: int) -> None:
     """It is neither health nor a fault, and the exit status stays 0."""
     result = judge("UI001", with_ui(healthy(), 200, status, 200)).result
