@@ -47,6 +47,7 @@ from symphony_doctor.model.instance import UnitStart
 from symphony_doctor.model.jetstream import OWN_NAME, MetaStore
 from symphony_doctor.model.keys import has_system_key
 from symphony_doctor.model.kubernetes import FILE_FIELDS, READINESS_FIELDS, GoverningService, Rollout, StatefulSet
+from symphony_doctor.model.last_start import Acceptance, acceptance, last_good_start
 from symphony_doctor.model.listeners import ALL_INTERFACES, DEFAULT_UI_PORT
 from symphony_doctor.model.log import INTERNAL_CLIENT_CLOSED, QUOTA, ROUTE_ENDED, SLOW_CLIENT, failed_path
 from symphony_doctor.model.log_history import EntryKind
@@ -82,6 +83,7 @@ from symphony_doctor.model.stateful_sets import (
     why_no_route_resolves,
 )
 from symphony_doctor.model.steps import ChangeOwner, MoveTorn, Resume, ScaleStream
+from symphony_doctor.model.store_paths import is_default_store
 from symphony_doctor.model.subjects import covers, overlap, own_subjects, selects_all, setting_values, stored_subjects
 from symphony_doctor.model.units import unit_of, unit_start
 from symphony_doctor.model.unloaded import missed_streams, unloaded_reservations, unloaded_streams
@@ -243,6 +245,7 @@ __all__ = [
     "SECOND_COPIES",
     "SLOW_CLIENT",
     "UNFINISHED_COPY",
+    "Acceptance",
     "Blocker",
     "ChangeOwner",
     "ClientLoad",
@@ -269,6 +272,7 @@ __all__ = [
     "UnitFault",
     "UnitStart",
     "VanishedStores",
+    "acceptance",
     "action_of_edits",
     "are_units_of_one_host",
     "assignments_in",
@@ -308,6 +312,7 @@ __all__ = [
     "host_port",
     "identity_in",
     "is_absent",
+    "is_default_store",
     "is_empty",
     "is_host_unreachable",
     "is_new",
@@ -321,6 +326,7 @@ __all__ = [
     "keeping_settings",
     "kubectl_scale_arguments",
     "lacks_jetstream",
+    "last_good_start",
     "last_ports",
     "last_start",
     "logged_errors",

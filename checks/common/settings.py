@@ -6,10 +6,12 @@ from symphony_doctor.api import Node, Seen, Setting
 
 
 def setting_of(node: Node, key: str) -> Setting | None:
-    """Return a setting of a node's nats.config, such as ``websocket.port``; ``None`` if it is not set or unknown."""
-    settings = node.nats_config.value.settings if isinstance(node.nats_config, Seen) else ()
+    """Return a setting that a node's server gets, such as ``websocket.port``; ``None`` if it is not set or unknown."""
+    if not isinstance(node.nats_config, Seen):
+        return None
+    config = node.nats_config.value
     path = tuple(key.split("."))
-    return next((setting for setting in settings if setting.path == path), None)
+    return next((setting for setting in (*config.set_by_symphony, *config.settings) if setting.path == path), None)
 
 
 def is_on(node: Node, key: str) -> bool:

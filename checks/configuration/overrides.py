@@ -60,8 +60,8 @@ def setting_overridden(cluster: Cluster) -> Iterator[Finding | Gap]:
     nothing follows from it, and no other node takes this setting from its file. CF016 and CF017 report the options of a
     systemd unit.
 
-    What else it could be: the option is intended, or Symphony sets the value itself. Then put the same value into
-    nats.config. Or an included file was changed, or a file was replaced and has kept its former time.
+    What else it could be: the option is intended. Then put the same value into nats.config. Or an included file was
+    changed, or a file was replaced and has kept its former time. A value that Symphony sets itself is not reported.
 
     By hand: correct the command that starts the server, and then restart it. Keep a name under which the server has
     joined its cluster: with another one, it deletes its replicas.

@@ -15,7 +15,6 @@ from symphony_doctor.api import (
     Gap,
     Inspect,
     Iterator,
-    JetStream,
     Kind,
     LogEvent,
     LogKind,
@@ -36,11 +35,16 @@ from symphony_doctor.api import (
     store_reason,
 )
 from symphony_doctor.internal_api import (
+    Acceptance,
+    acceptance,
     blocking_unit_fault,
+    effective,
     gaps_in,
+    gaps_of,
     has_vanished_store,
-    is_written_since_start,
+    is_default_store,
     items_of,
+    last_good_start,
     node_finding,
     node_of,
     one_sample,
@@ -471,8 +475,9 @@ def store_temporary(cluster: Cluster) -> Iterator[Finding | Gap]:
     What it means: without store_dir the server stores everything below the temporary directory of the system. A reboot,
     or a service that cleans up, deletes it. If this happens on a majority of the nodes, all streams are lost.
 
-    How it is seen: the jetstream block of nats.config has no store_dir, or the server reports a store below /tmp,
-    /run or /dev/shm.
+    How it is seen: the server, its log or its open files show a store below /tmp, /run or /dev/shm. Or nats.config has
+    no store_dir, although it had one at the last start, or the file of another node has. Symphony can set the store
+    itself, so a file without store_dir is no fault by itself.
 
     What else it could be: a container with a volume at that path, or a test installation.
 
@@ -481,19 +486,13 @@ def store_temporary(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `nats server request jetstream` shows the new store_dir.
     """
-    servers = yield from require(cluster, lambda node: node.jetstream)
-    stores: dict[str, _TemporaryStore] = {}
-    for node in cluster.nodes:
-        store = _temporary_store(node, servers.get(node.name))
-        if store is not None:
-            stores[node.name] = store
+    yield from gaps_of(cluster, Kind.JETSTREAM)
+    stores = {node.name: store for node in cluster.nodes if (store := _temporary_store(cluster, node))}
     if not stores:
         return
 
     names = sorted(stores)
-    # a server that started before store_dir was removed from nats.config may still use its former, permanent store
-    is_change_pending = any(_may_use_former_store(cluster, node_of(cluster, name), stores[name].path) for name in names)
-    if is_change_pending:
+    if any(store.is_predicted for store in stores.values()):
         action = "will store"
         detail = "nats.config has no store_dir. After the next start, a reboot will delete the store."
     else:
@@ -517,19 +516,30 @@ class _TemporaryStore(NamedTuple):
 
     path: str
     where: str
+    is_predicted: bool = False
+    """only the next start makes the store temporary; ``path`` is where the data is now"""
 
 
-def _temporary_store(node: Node, report: Seen[JetStream] | None) -> _TemporaryStore | None:
-    """Return the store of a node if it is temporary: nats.config has no store_dir, or the server reports such a path.
+def _temporary_store(cluster: Cluster, node: Node) -> _TemporaryStore | None:
+    """Return the store of a node if it is temporary, or if an edit makes the next one so.
 
     If no source has the path, it is only described, as ``_SYSTEM_TEMPORARY``.
     """
     config = node.configured("jetstream.store_dir", "store_dir")
     block = config.value.jetstream if isinstance(config, Seen) else None
-    if block is not None and block.enabled and block.store_dir is None:
-        return _TemporaryStore(store_in_use(node) or _SYSTEM_TEMPORARY, block.where)
-    reported_path = report.value.store_dir if report is not None and report.value.enabled else ""
-    return _TemporaryStore(reported_path, "JSZ") if _TEMPORARY.fullmatch(reported_path) else None
+    lacks_store_dir = block is not None and block.enabled and block.store_dir is None
+    path = store_in_use(node)
+    if _TEMPORARY.fullmatch(path) or (lacks_store_dir and is_default_store(path)):
+        return _TemporaryStore(path, block.where if block is not None and lacks_store_dir else "JSZ")
+    if block is None or not lacks_store_dir or effective.option_for(node, "jetstream.store_dir"):
+        return None
+    last_start = last_good_start(node)
+    is_edited = last_start is not None and (config.get().written_at or 0.0) > last_start
+    blocks = (peer.nats_config.value.jetstream for peer in cluster.nodes if isinstance(peer.nats_config, Seen))
+    is_set_on_peer = any(other is not None and other.store_dir for other in blocks)
+    if acceptance(node) is Acceptance.UNKNOWN and (is_edited or is_set_on_peer):
+        return _TemporaryStore(path or _SYSTEM_TEMPORARY, block.where, is_predicted=True)
+    return None
 
 
 def _move_to_permanent_directory(cluster: Cluster, stores: dict[str, _TemporaryStore]) -> Remedy:
@@ -552,11 +562,6 @@ def _move_to_permanent_directory(cluster: Cluster, stores: dict[str, _TemporaryS
         moves.append((name, stores[name].path, destination))
     # `is_set`: the remedy also sets store_dir in nats.config
     return move_store(moves, is_set=True)
-
-
-def _may_use_former_store(cluster: Cluster, node: Node, used: str) -> bool:
-    """Tell whether a server may have started while its nats.config still had store_dir."""
-    return not _TEMPORARY.fullmatch(used) and bool(is_written_since_start(cluster, node, "nats.config"))
 
 
 def _permanent_store_dir(node: Node) -> str:

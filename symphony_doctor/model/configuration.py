@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import json
-from typing import TypeVar
+from enum import StrEnum
+from typing import Final, TypeVar
 
 from msgspec import Struct
 
@@ -17,6 +18,9 @@ from symphony_doctor.model.server_versions import refusing_versions
 from symphony_doctor.model.tls_files import TlsFiles
 
 T = TypeVar("T")
+
+SYMPHONY: Final = "Symphony"
+"""The ``source`` of an unknown setting that the program sets itself."""
 
 
 class Setting(Struct, frozen=True):
@@ -97,7 +101,7 @@ class SymphonyConfig(Struct, frozen=True):
 
 
 class UnknownSetting(Struct, frozen=True):
-    """A setting whose value cannot be resolved: ``source`` is the variable, or the file that could not be included.
+    """A setting whose value cannot be resolved: ``source`` is the variable, the unread include, or ``Symphony``.
 
     For an included file, ``path`` is the including block, or () at the top level. Every key in that block is unknown,
     except those in ``known``, which are set after the include.
@@ -184,6 +188,14 @@ class ResolverBlock(Struct, frozen=True):
     where: str
 
 
+class Stage(StrEnum):
+    """The step at which a server rejects the text of its nats.config."""
+
+    PARSING = "parsing"
+    """at a start and at a reload"""
+    STARTING = "starting"
+
+
 class ConfigProblem(Struct, frozen=True):
     """A setting that has valid syntax but that the server rejects.
 
@@ -195,6 +207,10 @@ class ConfigProblem(Struct, frozen=True):
     message: str
     since: str = ""
     key: str = ""
+    stage: Stage | None = None
+    """``None`` for a problem of a file that nats.config names"""
+    lacks: str = ""
+    """the setting whose absence is the problem"""
 
     def concerns(self, version: str | None) -> bool:
         """Tell whether a server of this version rejects the setting; true if the version is unknown."""
@@ -217,6 +233,8 @@ class NatsConfig(Struct, frozen=True):
     """nats.config: the values that checks use, and every setting for comparison by key.
 
     Both unknown and unset values are ``None`` and absent from ``settings``. ``lacking`` distinguishes them.
+    ``settings`` has what the file contains. The other fields have what the server gets, which includes the values that
+    Symphony sets itself.
     """
 
     path: str
@@ -253,6 +271,15 @@ class NatsConfig(Struct, frozen=True):
     """the condition of these files; also ``None`` if the doctor cannot locate them"""
     keys_with_variables: tuple[str, ...] = ()
     """the settings whose values come from the environment"""
+    changed_at: float | None = None
+    """when the file or an included one last changed, also by a copy that keeps its time of writing"""
+    set_by_symphony: tuple[Setting, ...] = ()
+    """the values that the server gets from the program, whatever the file contains; ``where`` is their evidence"""
+
+    def is_set_by_symphony(self, key: str) -> bool:
+        """Tell whether the program sets a setting itself, so that an edit of the file may not change it."""
+        unknown_paths = (setting.path for setting in self.unknown if setting.source == SYMPHONY)
+        return tuple(key.split(".")) in {*unknown_paths, *(setting.path for setting in self.set_by_symphony)}
 
     def lacking(self, *keys: str) -> Missing | None:
         """Return the reason why one of the settings, such as ``cluster.name``, is unknown; ``None`` if all are known.
@@ -268,10 +295,13 @@ class NatsConfig(Struct, frozen=True):
     @property
     def unresolved(self) -> Missing:
         """Return the reason that names every unknown setting of the file."""
+        if self.unknown and all(setting.source == SYMPHONY for setting in self.unknown):
+            keys = ", ".join(".".join(setting.path) for setting in self.unknown)
+            return Missing.of(Reason.SET_BY_SYMPHONY, self.path, keys)
         clauses = set()
         for setting in self.unknown:
             if setting.is_block:
                 clauses.add(f"{setting.source} cannot be read")
-            else:
+            elif setting.source != SYMPHONY:
                 clauses.add(f"{setting.source} ({'.'.join(setting.path)}) is unknown")
         return Missing.of(Reason.INCOMPLETE_CONFIG, self.path, ", ".join(sorted(clauses)))

@@ -25,6 +25,10 @@ ROUTE_TLS: Final = "cluster.tls"
 ROUTES: Final = "cluster.routes"
 OPERATOR: Final = "operator"
 SYSTEM_ACCOUNT: Final = "system_account"
+TLS: Final = "tls"
+RESOLVER_DIR: Final = "resolver.dir"
+JETSTREAM: Final = "jetstream.enabled"
+STORE_DIR: Final = "jetstream.store_dir"
 MAX_FILE: Final = "jetstream.max_file"
 MAX_MEMORY: Final = "jetstream.max_mem"
 DEFAULT_MAX_CONSUMERS: Final = "jetstream.limits.default_max_consumers"
@@ -45,8 +49,9 @@ class SettingOrigin(Enum):
     FORMER_FILE = "nats.config as it was when the server loaded it"
     COMMAND_LINE = "the command line"
     ENVIRONMENT = "a variable of the environment"
-    START = "the command line or the program that embeds the server"
-    """the server has started with this very file, and no option for the setting is visible"""
+    SYMPHONY = "Symphony, which sets it itself"
+    START = "the command that starts the server"
+    """that command is unknown; the server has started with this very file, and other nodes use theirs"""
     COMPUTED = "a default that the server computed at its start"
     VERSION_DEFAULT = "a default of this version"
     UNKNOWN = "an unknown source"
@@ -126,7 +131,7 @@ def effective_settings(node: Node) -> dict[str, EffectiveSetting]:
     """
     written_by_key = dict(written_values(node.nats_config.value)) if isinstance(node.nats_config, Seen) else {}
     settings = {}
-    for key, value in _running_values(node):
+    for key, value in reported_values(node):
         option = option_for(node, key)
         if option is not None and option.value != value:
             option = None  # the running value does not come from this option
@@ -172,6 +177,8 @@ def _origin(node: Node, key: str, value: str, written: Located[str] | None) -> S
     config = node.configured(key)
     if not isinstance(config, Seen):
         return SettingOrigin.UNKNOWN
+    if config.value.is_set_by_symphony(key):
+        return SettingOrigin.SYMPHONY
     if key in config.value.keys_with_variables:
         return SettingOrigin.ENVIRONMENT
     if written is not None and written.value == value:
@@ -212,7 +219,7 @@ def was_reloaded(node: Node) -> bool:
     return node.server.value.config_loaded_at - node.server.value.started_at > timing.SAME_START
 
 
-def _running_values(node: Node) -> Iterator[tuple[str, str]]:
+def reported_values(node: Node) -> Iterator[tuple[str, str]]:
     """Yield the key and the value of each setting that a server reports in VARZ or its greeting, and in JSZ."""
     if isinstance(node.server, Seen):
         yield from _server_values(node.server.value)
@@ -263,6 +270,8 @@ def written_values(config: NatsConfig) -> Iterator[tuple[str, Located[str]]]:
         yield ROUTES, Located(", ".join(addresses), config.cluster.where)
     # the names of server and cluster, TLS on the routes, the operators and the system account
     yield from _written_membership(config)
+    for setting in config.set_by_symphony:
+        yield setting.key, Located(setting.shown, setting.where)
 
 
 def _written_ports(config: NatsConfig) -> Iterator[tuple[str, Located[str]]]:

@@ -230,6 +230,15 @@ class StartSettings(Struct, frozen=True):
     resolver_directory: str = ""
     former_resolver_directory: str = ""
     """the last other directory of account JWTs, from an earlier start"""
+    store: str = ""
+    """the jetstream directory; empty without JetStream"""
+    config_file: str | None = None
+    """empty if the program has given its server no file; ``None`` in older bundles"""
+    digest: str = ""
+    """of that file; servers log it from 2.11 on"""
+    reloaded_at: float | None = None
+    """the last reload that the server has accepted since"""
+    reloaded_digest: str = ""
 
 
 class Log(Struct, frozen=True):

@@ -194,6 +194,8 @@ class Reason(StrEnum):
     CHANGING = "changed while it was read", EvidenceState.CONTRADICTORY, "{where} changed while it was read"
     INCOMPLETE_CONFIG = "incomplete configuration", EvidenceState.UNREACHABLE, "nats.config: {detail}"
     """The detail is which included files and variables of nats.config are unknown."""
+    SET_BY_SYMPHONY = "set by Symphony", EvidenceState.NOT_ASKED, "Symphony does not take {detail} from nats.config"
+    """The program sets these options of its server itself, and no source shows their values."""
     NOT_MOUNTED = "not mounted", EvidenceState.NOT_ASKED, "{where} cannot be read in the container: it is not mounted"
     """A path in a container is on no volume and no host directory, so it is lost with the container."""
 

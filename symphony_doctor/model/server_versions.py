@@ -195,6 +195,9 @@ REFUSES_BARE_ORIGINS: Final = Versions(
 REFUSES_INSECURE_CIPHERS: Final = Versions(since=("2.12",), source="opts.go: allow_insecure_cipher_suites")
 """A server does not start with an insecure cipher suite, unless that is allowed."""
 
+REFUSES_SPACES_IN_NAMES: Final = Versions(since=("2.11",), source="opts.go: ErrServerNameHasSpaces")
+"""A server does not start with a space in its name, or in that of its cluster or gateway."""
+
 
 def refusing_versions(first: str) -> Versions:
     """Return the versions that refuse a configuration, given the ``first`` of them as a ``ConfigProblem`` has it."""

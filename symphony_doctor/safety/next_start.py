@@ -15,6 +15,7 @@ from symphony_doctor.model.effective import (
     MEMBERSHIP,
     ROUTE_TLS,
     SERVER_NAME,
+    STORE_DIR,
     SYSTEM_ACCOUNT,
     FileState,
     effective_settings,
@@ -27,17 +28,16 @@ from symphony_doctor.model.file_times import is_written_since_start
 from symphony_doctor.model.identity import Located
 from symphony_doctor.model.lookup import items_of
 from symphony_doctor.model.server import Greeting, Server
-
-STORE_DIR: Final = "jetstream.store_dir"
-_DEFAULT_STORE: Final = "/nats/jetstream"
-"""The end of the store's path without store_dir; the temporary directory of the system precedes it."""
+from symphony_doctor.model.store_paths import is_default_store
 
 _UNCHANGEABLE_KEYS: Final = frozenset({SERVER_NAME, CLUSTER_NAME})
 
 
 def first_problem(node: Node, config: NatsConfig) -> ConfigProblem | None:
     """Return the first problem in a nats.config that keeps the node's server version from starting, if any."""
-    version = node.version.value if isinstance(node.version, Seen) else None
+    # after an upgrade, the running version is not that of the next start
+    is_upgraded = isinstance(node.instance, Seen) and node.instance.value.is_program_replaced
+    version = node.version.value if isinstance(node.version, Seen) and not is_upgraded else None
     for problem in config.problems:
         if problem.concerns(version):
             return problem
@@ -47,18 +47,13 @@ def first_problem(node: Node, config: NatsConfig) -> ConfigProblem | None:
 def cannot_start(node: Node) -> bool:
     """Return whether a server refuses to start with the configuration of its node.
 
-    The causes are an absent or unreadable nats.config, a refused setting, a missing certificate file, and clustered
-    JetStream without a server name.
+    The causes are an absent or unreadable nats.config, a refused setting, and a missing certificate file.
     """
     if isinstance(node.nats_config, Missing):
         is_unusable = node.nats_config.state in {EvidenceState.ABSENT, EvidenceState.UNREADABLE}
         # a readable symphony.config shows that this is really the directory of a node
         return is_unusable and isinstance(node.symphony_config, Seen)
-    config = node.nats_config.value
-    if first_problem(node, config) is not None or missing_certificates(node):
-        return True
-    needs_server_name = config.cluster is not None and config.jetstream is not None
-    return needs_server_name and config.server_name is None
+    return first_problem(node, node.nats_config.value) is not None or bool(missing_certificates(node))
 
 
 def lacks_jetstream(node: Node) -> bool:
@@ -110,15 +105,15 @@ def separating_settings(cluster: Cluster, node: Node) -> tuple[SeparatingSetting
 
 
 def store_in_use(node: Node) -> str:
-    """Return the store path of a running server: as it reports, or else the last one on which all its logs agree.
-
-    Empty if it is unknown, or if JetStream is disabled.
-    """
+    """Return the jetstream directory of a running server; empty if it is unknown, or if JetStream is disabled."""
     if isinstance(node.jetstream, Seen):
         return node.jetstream.value.store_dir if node.jetstream.value.enabled else ""
-    logged = [log.store_directories[-1] for log in items_of(node.log) if log.store_directories]
-    logs_agree = len(set(logged)) == 1
-    return logged[0] if node.is_up and logs_agree else ""
+    if not node.is_up:
+        return ""
+    logged = {log.store_directories[-1] for log in items_of(node.log) if log.store_directories}
+    if len(logged) == 1:
+        return logged.pop()
+    return node.instance.value.open_store if isinstance(node.instance, Seen) else ""
 
 
 def _dropped_store_dir(cluster: Cluster, node: Node) -> Iterator[SeparatingSetting]:
@@ -131,7 +126,7 @@ def _dropped_store_dir(cluster: Cluster, node: Node) -> Iterator[SeparatingSetti
     if jetstream_block is None or not jetstream_block.enabled or jetstream_block.store_dir is not None:
         return
     store = store_in_use(node)
-    if not store or store.endswith(_DEFAULT_STORE):
+    if not store or is_default_store(store):
         return
     # a command-line option can set the store too, so require a sign that the file once had the setting
     if _file_had_store_dir(cluster, node):

@@ -17,6 +17,7 @@ from symphony_doctor.model.instance import DeniedData
 from symphony_doctor.model.jetstream import Assignment, MetaStore, Store, StreamConfig, StreamState, UnusedStore
 from symphony_doctor.model.lookup import is_healthy, items_of, reported_streams
 from symphony_doctor.model.raft import peer_id
+from symphony_doctor.model.store_paths import is_same_path, normalized
 from symphony_doctor.safety.next_start import store_in_use
 
 _MIN_CLUSTER_SIZE: Final = 2
@@ -160,7 +161,7 @@ def store_change(node: Node) -> tuple[str, str] | None:
         return None
     # the server appends its own folder (jetstream.go, EnableJetStream)
     configured_path = f"{jetstream_block.store_dir.value.rstrip('/')}/jetstream"
-    if _is_same_path(used_path, configured_path):
+    if is_same_path(used_path, configured_path):
         return _moved_store(node)
     return used_path, configured_path
 
@@ -173,18 +174,6 @@ def _seems_to_use_configured_store(node: Node) -> bool:
     is_running = node.is_up or node.has_process
     is_store_absent = isinstance(node.stream_directories, Missing) and node.stream_directories.is_absence
     return is_running and not is_store_absent
-
-
-def _is_same_path(used: str, configured: str) -> bool:
-    """Tell whether two paths can name the same store.
-
-    A relative path must be a suffix of the other one, because the server's working directory is unknown.
-    """
-    if not configured.startswith("/"):
-        return f"/{_normalize_path(used)}".endswith(f"/{_normalize_path(configured)}")
-    if not used.startswith("/"):
-        return f"/{_normalize_path(configured)}".endswith(f"/{_normalize_path(used)}")
-    return _normalize_path(used) == _normalize_path(configured)
 
 
 def _moved_store(node: Node) -> tuple[str, str] | None:
@@ -234,7 +223,7 @@ def has_vanished_store(node: Node) -> bool:
     if store_change(node) is not None:
         return False  # the data is in another directory
     path_in_use = store_in_use(node)
-    if not path_in_use or not have_same_ending(_normalize_path(path_in_use), _normalize_path(store.where)):
+    if not path_in_use or not have_same_ending(normalized(path_in_use), normalized(store.where)):
         return False  # the server may use another directory than the empty one
     return _should_have_store_files(node)
 
@@ -393,18 +382,6 @@ def changes_system_account(node: Node) -> bool:
     if not running or not configured:
         return False
     return configured != running and configured not in node.store.value.accounts
-
-
-def _normalize_path(path: str) -> str:
-    """Return a path with ``.`` and ``..`` resolved, and without leading, trailing or repeated slashes."""
-    parts: list[str] = []
-    for part in path.split("/"):
-        if part == "..":
-            if parts:
-                parts.pop()
-        elif part not in {"", "."}:
-            parts.append(part)
-    return "/".join(parts)
 
 
 def stored_replicated_streams(nodes: Iterable[Node]) -> dict[StreamKey, StreamConfig]:

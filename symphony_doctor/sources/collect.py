@@ -36,6 +36,7 @@ from symphony_doctor.sources.logs.nodes import with_logs, without_logs
 from symphony_doctor.sources.nats.own_users import Signers, find_signers
 from symphony_doctor.sources.network import query_network
 from symphony_doctor.sources.node import store_state
+from symphony_doctor.sources.node.completed import completed, unread_directories, without_unused_data
 from symphony_doctor.sources.node.directory import NodeDirectory, NodeReader
 from symphony_doctor.sources.node.stream_configs import StreamConfigReader
 from symphony_doctor.sources.node_hosts import NodeHosts, node_hosts
@@ -141,6 +142,11 @@ class _Collector:
         )
         files = await self._with_process_pressure(files, local_pressure_task)
         files = _with_pods(files, await pods_task)
+        files = await self._with_data_in_use(files, this_machine)
+        # The queries go to the ports and names that Symphony sets. The observations keep the files as they are, because
+        # the servers' responses can show more.
+        config_by_place = {node.directory: node.nats_config for node in files}
+        files = completed(files)
         file_systems = {node.place: self._hosts.files(node) for node in self.nodes}
         # add the stores that a log names but nats.config does not, because the streams may be there
         files = await store_state.with_unused_stores(files, file_systems, extended_request.deadline())
@@ -158,27 +164,42 @@ class _Collector:
         # timeout would end the connection to a slow host.
         verifying_request = replace(request, seconds=self._longest_timeout)
         verified_files = await with_stored_copies(verifying_request, files, responses, self._hosts, self._mask)
+        verified_files = [replace(node, nats_config=config_by_place[node.directory]) for node in verified_files]
         # record in each certificate chain which of its signers the doctor trusts
         return with_trust([*verified_files, *other_inputs, *responses], request.tls.authority)
 
     async def _read_node_files(self, this_machine: LocalMachine) -> list[NodeFiles]:
         """Read the directories of all nodes concurrently. After an interrupt, return the files read so far."""
-        readers = [self._node_reader(node, this_machine) for node in self.nodes]
-        reads = []
-        for reader, (place, seconds) in zip(readers, self._timeouts.items(), strict=True):
-            read_node = partial(_read_node, reader, self._pacer, seconds)
-            reads.append(self._request.control.do(place, "reading files", seconds, read_node, reader.found))
-        return await asyncio.gather(*reads)
+        return await asyncio.gather(*(self._read_node(node, this_machine) for node in self.nodes))
 
-    def _node_reader(self, node: NodeDirectory, this_machine: LocalMachine) -> NodeReader:
-        """Return a reader of one node's directory that reports its progress."""
+    async def _with_data_in_use(self, files: list[NodeFiles], this_machine: LocalMachine) -> list[NodeFiles]:
+        """Read the store and the accounts again where the logs and processes show that Symphony keeps them."""
+
+        async def read_again(node: NodeDirectory, read: NodeFiles, completed_files: NodeFiles) -> NodeFiles:
+            if self._request.read_data and (directories := unread_directories(completed_files)):
+                again = await self._read_node(node, this_machine, directories)
+                read = replace(
+                    read,
+                    account_files=again.account_files,
+                    stream_directories=again.stream_directories,
+                    store=again.store,
+                    instance=again.instance,
+                )
+            return without_unused_data(read, completed_files)
+
+        return await asyncio.gather(*map(read_again, self.nodes, files, completed(files)))
+
+    async def _read_node(
+        self, node: NodeDirectory, this_machine: LocalMachine, directories: Mapping[str, str] | None = None
+    ) -> NodeFiles:
+        """Read the configuration of a node and then its store, with separate deadlines, and report the progress."""
         hosts = self._hosts
         # the reader gets functions, so that it looks up the server's variables and its unit or process only when it
         # needs them
         server_environment = partial(hosts.server_environment, node, this_machine, hosts.files(node))
         file_system = with_read_progress(hosts.files(node), node.place, self._request.control.progress)
         find_instance = partial(hosts.instance, node, this_machine)
-        return NodeReader(
+        reader = NodeReader(
             node,
             self._read_token,
             self._read_config,
@@ -187,6 +208,12 @@ class _Collector:
             file_system,
             find_instance,
             read_data=self._request.read_data,
+            directories=directories,
+        )
+        seconds = self._timeouts[node.place]
+        new_deadline = partial(self._pacer.deadline, seconds)
+        return await self._request.control.do(
+            node.place, "reading files", seconds, lambda: reader.collect(new_deadline(), new_deadline), reader.found
         )
 
     async def _read_load_balancers(self) -> list[LoadBalancerFile]:
@@ -283,11 +310,6 @@ class _Collector:
 
 def _with_pods(files: Iterable[NodeFiles], pods: Mapping[str, Evidence[Pod]]) -> list[NodeFiles]:
     return [replace(node, pod=pods.get(node.directory, _NO_POD)) for node in files]
-
-
-async def _read_node(reader: NodeReader, pacer: Pacer, seconds: float) -> NodeFiles:
-    """Read the configuration of a node and then its store, with separate deadlines."""
-    return await reader.collect(pacer.deadline(seconds), partial(pacer.deadline, seconds))
 
 
 def _accounts_on_disk(files: Iterable[NodeFiles]) -> dict[str, frozenset[str]]:

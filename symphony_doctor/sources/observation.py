@@ -94,6 +94,8 @@ class NodeFiles(Struct, frozen=True):
     log_base: str = ""
     is_presumed: bool = False
     stored_copies: Evidence[StoredCopies] = NOT_ASKED
+    config_changed_at: float | None = None
+    """as ``NatsConfig.changed_at``, also if the file cannot be parsed"""
 
     @property
     def server_name(self) -> str | None:

@@ -15,8 +15,10 @@ from symphony_doctor.legacy.commands import with_procedure
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Operation
 from symphony_doctor.model.copies import ClusterReplicas
+from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.finding import Blocker, Remedy, Risk, with_precondition, without_steps
 from symphony_doctor.model.report import ReportedFinding
+from symphony_doctor.model.steps import Edit
 from symphony_doctor.model.words import join_names
 from symphony_doctor.remedies.shared_restart import without_restart
 from symphony_doctor.safety.gate import RefusalKind, causes_of
@@ -56,7 +58,8 @@ def safeguard(
     @cache  # thousands of findings can have the same remedy
     def make_safe(remedy: Remedy, *, repairs_start: bool) -> Remedy:
         # each step returns the remedy unchanged, with added preconditions, or as a refusal
-        remedy = _with_preconditions_checked(with_procedure(remedy), cluster)
+        remedy = _without_edit_of_symphony_setting(with_procedure(remedy), cluster)
+        remedy = _with_preconditions_checked(remedy, cluster)
         remedy = _with_copies_kept(remedy, copies)
         remedy = _with_prediction_checked(remedy, prediction, protecting_code_by_node)
         remedy = _with_data_started_first(remedy, cluster)
@@ -70,6 +73,22 @@ def safeguard(
         remedies = (make_safe(remedy, repairs_start=item.code in starting) for remedy in item.finding.remedies)
         safe_findings.append(item.with_remedies(remedies))
     return tuple(safe_findings)
+
+
+def _without_edit_of_symphony_setting(remedy: Remedy, cluster: Cluster) -> Remedy:
+    """Replace a remedy that edits a setting in nats.config by a hint, if the server does not get it from there."""
+    for step in remedy.procedure:
+        if not isinstance(step, Edit) or step.change is None or "nats.config" not in step.files:
+            continue
+        node = cluster.node(step.node or "")
+        config = node.nats_config if node is not None else None
+        if isinstance(config, Seen) and config.value.is_set_by_symphony(step.change.key):
+            title = (
+                f"Look for {step.change.key} in symphony.config and in the environment of {step.node}: "
+                "Symphony does not take it from nats.config"
+            )
+            return Remedy(title, (), refused_action=remedy.action)
+    return remedy
 
 
 def _with_preconditions_checked(remedy: Remedy, cluster: Cluster) -> Remedy:

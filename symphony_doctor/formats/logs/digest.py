@@ -691,6 +691,7 @@ def _apply_state_change(service: _ServiceState, statement: Statement, logged_at:
             _note_quorum(service, logged_at)
         case LineKind.RELOADED:
             _forget_reloads(service)
+            _note_start_settings(service, reloaded_at=logged_at, reloaded_digest=statement.peer)
         case LineKind.LEADERLESS:
             service.quorum_lost_at = logged_at
         case _:
@@ -728,8 +729,12 @@ def _begin_run(service: _ServiceState, started_at: float | None) -> None:
         for key, event in service.events.items()
     }
     earlier_settings = service.started_with or StartSettings()
-    # forget the three listeners, which the new run logs again
-    service.started_with = replace(earlier_settings, client=None, websocket=None, route=None)
+    # the new run logs its settings again; the directories of the resolver stay, to show a change
+    service.started_with = StartSettings(
+        resolver_directory=earlier_settings.resolver_directory,
+        former_resolver_directory=earlier_settings.former_resolver_directory,
+        config_file="",
+    )
     service.routes.clear()
     service.tallies.by_concern.clear()
     service.loading.clear()
@@ -778,10 +783,13 @@ def _note_name(service: _ServiceState, name: str) -> None:
 def _note_listener(service: _ServiceState, name: str, address: str) -> int:
     """Record the ``host:port`` of a listener under its name in ``StartSettings``, and return the port."""
     host, _, port = address.rpartition(":")
-    if service.started_with is not None:
-        listen = Listen(host.strip("[]"), int(port), "the log")
-        service.started_with = replace(service.started_with, **{name: listen})
+    _note_start_settings(service, **{name: Listen(host.strip("[]"), int(port), "the log")})
     return int(port)
+
+
+def _note_start_settings(service: _ServiceState, **settings: object) -> None:
+    if service.started_with is not None:
+        service.started_with = replace(service.started_with, **settings)
 
 
 def _note_resolver(service: _ServiceState, directory: str) -> None:
@@ -807,6 +815,9 @@ def _note_setup(service: _ServiceState, statement: Statement) -> None:
             # JetStream starts. The server counts as alone until a line about its meta group follows.
             service.runs_alone = True
             _note_store(service, statement.about)
+            _note_start_settings(service, store=statement.about)
+        case LineKind.CONFIG_FILE:
+            _note_start_settings(service, config_file=statement.about, digest=statement.peer)
         case LineKind.NEW_META_GROUP:
             service.new_meta_group = True
             service.runs_alone = False

@@ -50,6 +50,7 @@ class LineKind(StrEnum):
     WEBSOCKET_PORT = "WebSocket port"
     ROUTE_PORT = "route port"
     RESOLVER = "resolver directory"
+    CONFIG_FILE = "configuration file"
     RELOADED = "configuration reloaded"
     FATAL = "fatal"
     READY = "ready for clients"
@@ -370,6 +371,14 @@ def _slow_client(message: str) -> Statement | None:
     return Statement(LogKind.OTHER, SLOW_CLIENT, client.expand(r"\g<host>,\g<account>,\g<name>")) if client else None
 
 
+def _loaded_config(message: str) -> Statement:
+    """Read the line of a start or a reload. ``about`` is the path of the file, and ``peer`` its digest."""
+    path = re.search(r'Using configuration file: (.{0,4096}?) ?(?:\(sha256:|\\?"|$)', message)
+    digest = re.search(r"sha256:[0-9a-f]{64}", message)
+    kind = LineKind.CONFIG_FILE if path else LineKind.RELOADED
+    return Statement(kind, path[1].strip() if path else "", digest[0] if digest else "")
+
+
 def _cluster_ready(message: str) -> Statement | None:
     return None if _NOT_YET.search(message) else Statement(LineKind.QUORUM)
 
@@ -507,7 +516,8 @@ MESSAGES: Final = (
     MessageRule(LineKind.META_LEADER, ("new metadata leader", "cluster metadata leader")),
     MessageRule(LineKind.NEW_META_GROUP, ("JetStream cluster bootstrapping",)),
     MessageRule(LineKind.KNOWN_META_GROUP, ("JetStream cluster recovering state",)),
-    MessageRule(LineKind.RELOADED, ("Reloaded server configuration",), history=EntryKind.RELOADED),
+    MessageRule(_loaded_config, ("Reloaded server configuration",), history=EntryKind.RELOADED),
+    MessageRule(_loaded_config, ("Using configuration file: ",)),
     MessageRule(LogKind.ORIGIN, ("websocket handshake error: origin not allowed",)),
     MessageRule(LogKind.REQUESTS, ("queue limit reached",), r"JetStream API (?:info )?queue limit reached"),
     MessageRule(_cluster_ready, ("Cluster ready", "Symphony ready")),

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Mapping
 from functools import partial
 from pathlib import Path, PurePath
 from typing import TYPE_CHECKING, TypeVar
@@ -20,7 +20,8 @@ from symphony_doctor.formats.secrets import harmless
 from symphony_doctor.formats.secrets.harmless import Rule, Shape
 from symphony_doctor.model.accounts import AccountFile
 from symphony_doctor.model.certificate import PortCertificate
-from symphony_doctor.model.configuration import ConfigProblem, NatsConfig, Setting, SymphonyConfig
+from symphony_doctor.model.configuration import ConfigProblem, NatsConfig, Setting, Stage, SymphonyConfig
+from symphony_doctor.model.effective import RESOLVER_DIR, STORE_DIR
 from symphony_doctor.model.evidence import NOT_ASKED, Evidence, EvidenceState, Missing, Reason, Seen
 from symphony_doctor.model.identity import Flaw, Located, Token
 from symphony_doctor.model.instance import DeniedData, Instance
@@ -43,7 +44,7 @@ from symphony_doctor.sources.remote.container_host import ContainerHost
 from symphony_doctor.sources.remote.host import NO_DIRECTORY, RemoteHost, SshHost
 
 if TYPE_CHECKING:
-    from symphony_doctor.formats.nats.config import Map, Problem
+    from symphony_doctor.formats.nats.config import Map
 
 T = TypeVar("T")
 
@@ -131,13 +132,18 @@ class NodeReader:
         instance: FindInstance = lambda: None,
         *,
         read_data: bool = True,
+        directories: Mapping[str, str] | None = None,
     ) -> None:
         """Store the node, its file system and the shared decoders, without reading anything.
 
         ``environment`` and ``instance`` find the variables and the unit or process of its server, when these are
         needed. Without ``read_data``, only the configurations are read. The private attributes collect the results,
-        so that a timeout loses nothing that was read before.
+        so that a timeout loses nothing that was read before. ``directories`` are those of the store and the resolver,
+        by key of nats.config, if Symphony sets them itself.
         """
+        self._directories = directories or {}
+        self._config_files = {node.nats_config}
+        self._config_changed_at: float | None = None
         self._read_data = read_data
         self.node = node
         self.directory = node.directory
@@ -292,6 +298,7 @@ class NodeReader:
             host=self._host_name(),
             log_base=self._log_base,
             is_presumed=self.node.is_presumed,
+            config_changed_at=self._config_changed_at,
         )
 
     def _found_accounts(self, why_missing: Missing) -> Evidence[tuple[AccountFile, ...]]:
@@ -345,6 +352,7 @@ class NodeReader:
 
     def _read_nats_config(self) -> None:
         """Find the node's unit or process, read nats.config, and locate the log, the accounts and the store."""
+        self.files.changed_at(self.node.nats_config)  # another host sends it with the first files
         instance = self.find_instance()
         self._instance = _NO_INSTANCE if instance is None else Seen(instance, self.node.place)
         paths = NodePaths(
@@ -358,6 +366,10 @@ class NodeReader:
         )
         self._paths = paths
         evidence = self._read_stable(self.node.nats_config, self._parse_nats_config)
+        times = (*map(self.files.written_at, self._config_files), *map(self.files.changed_at, self._config_files))
+        self._config_changed_at = max(filter(None, times), default=None)
+        if isinstance(evidence, Seen):
+            evidence = replace(evidence, value=replace(evidence.value, changed_at=self._config_changed_at))
         self._nats_evidence = evidence
         config = evidence.value if isinstance(evidence, Seen) else None
         # the directory from which a relative log_file counts
@@ -370,7 +382,7 @@ class NodeReader:
     def _locate_accounts(self, config: NatsConfig | None, paths: NodePaths) -> ResolverDirectory | Missing:
         """Return a reader of the resolver's directory, or the reason why its path is unknown."""
         setting = config.resolver.directory if config and config.resolver else None
-        configured_path = setting.value if setting else None
+        configured_path = self._directories.get(RESOLVER_DIR, setting.value if setting else None)
         directory = _why_unresolved(config, "resolver.dir") or paths.accounts(configured_path)
         if isinstance(directory, Missing):
             return directory
@@ -379,7 +391,7 @@ class NodeReader:
     def _locate_store(self, config: NatsConfig | None, paths: NodePaths) -> StoreDirectory | Missing:
         """Return a reader of the store, or the reason why its path is unknown."""
         setting = config.jetstream.store_dir if config and config.jetstream else None
-        configured_path = setting.value if setting else None
+        configured_path = self._directories.get(STORE_DIR, setting.value if setting else None)
         # a server without JetStream has no store, also where others left theirs in the temporary directory
         has_jetstream = config is not None and config.jetstream is not None and config.jetstream.enabled
         environment = self.find_environment if has_jetstream else None
@@ -554,21 +566,20 @@ class NodeReader:
     def _problems_of(self, tree: Map) -> tuple[ConfigProblem, ...]:
         """Return all that keeps a server from starting with a parsed nats.config. Mere warnings are omitted."""
         from symphony_doctor.formats.nats import config as nats_config  # noqa: PLC0415
-
-        errors = [problem for problem in nats_config.problems(tree) if not problem.warning]
-        errors += self._start_problems(tree)
-        return (
-            *(ConfigProblem(str(refused.position), refused.refusal) for refused in nats_config.refusals(tree)),
-            *(ConfigProblem(str(error.position), error.message, error.since, error.key) for error in errors),
-        )
-
-    def _start_problems(self, tree: Map) -> Iterator[Problem]:
-        """Yield why the server exits at its start although it can parse the file."""
-        from symphony_doctor.formats.nats.config import start_problems  # noqa: PLC0415
         from symphony_doctor.sources.node.startup import file_problems, operators_of  # noqa: PLC0415
 
-        yield from start_problems(tree, operators_of(tree, self._operator_text))
-        yield from file_problems(tree, self._locator(tree), self.files, self._user)
+        problems = [ConfigProblem(str(refused.position), refused.refusal) for refused in nats_config.refusals(tree)]
+        errors_by_stage = {
+            Stage.PARSING: [problem for problem in nats_config.problems(tree) if not problem.warning],
+            Stage.STARTING: nats_config.start_problems(tree, operators_of(tree, self._operator_text)),
+            None: file_problems(tree, self._locator(tree), self.files, self._user),
+        }
+        for stage, errors in errors_by_stage.items():
+            problems += (
+                ConfigProblem(str(error.position), error.message, error.since, error.key, stage, error.lacks)
+                for error in errors
+            )
+        return tuple(problems)
 
     @property
     def _user(self) -> int | None:
@@ -612,6 +623,8 @@ class NodeReader:
 
     def _read_include(self, path: str) -> bytes:
         """Read a file that nats.config includes. Raises ``FileNotFoundError`` if it is lost, else ``OSError``."""
+        self._config_files.add(Path(path))
+        self.files.changed_at(Path(path))  # another host sends it with the file
         content = self.files.read_file(path, CONFIG_LIMIT)
         if isinstance(content, Missing):
             # if this directory is a copy, a file outside it may simply not have been copied

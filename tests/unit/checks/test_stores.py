@@ -131,12 +131,12 @@ def test_lines_of_a_store_that_fails(line: str, about: str | None) -> None:
 
 
 def test_js015_fault_no_store_dir(tmp_path: Path) -> None:
-    """A real configuration without store_dir; its server has not been asked."""
+    """Only the files of the other nodes have store_dir. No server was asked, so this is a prediction."""
     tree = Tree(tmp_path)
     path = tree.directory("node2") / "nats.config"
     path.write_text("".join(line for line in path.read_text().splitlines(keepends=True) if "store_dir" not in line))
     finding = judge("JS015", tree.cluster()).findings[0]
-    assert finding.title == "node2 stores all data in a temporary directory"
+    assert finding.title == "node2 will store all data in a temporary directory"
 
 
 def storing(store_dir: str) -> Cluster:

@@ -32,13 +32,14 @@ from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.command import SettingChange
 from symphony_doctor.model.configuration import NatsConfig, Setting, SymphonyConfig
 from symphony_doctor.model.edits import COPY_IDENTITY, IDENTITY, SET, changes_of
+from symphony_doctor.model.effective import STORE_DIR
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.finding import Risk
 from symphony_doctor.model.offers import node_options
 from symphony_doctor.model.raft import peer_id
 from symphony_doctor.model.steps import Restart
 from symphony_doctor.safety.dropped_settings import dropped_settings
-from symphony_doctor.safety.next_start import STORE_DIR, separating_settings
+from symphony_doctor.safety.next_start import separating_settings
 
 _NODE_SPECIFIC_KEYS: Final = frozenset(
     {"server_name", "host", "net", "port", "listen", "client_advertise", "cluster", "cluster.routes", "cluster.listen"}

@@ -124,9 +124,9 @@ def _listen(value: Value) -> Expectation:
     return None if is_port or is_host_and_port else "a port, or host:port"
 
 
-def _name_without_spaces(value: Value) -> Expectation:
-    content = scalar(value)
-    return _text(value) or ("a name without spaces" if " " in str(content) else None)
+def peer_name(value: Value) -> Expectation:
+    """Expect the name of a server, a cluster or a gateway. Only newer servers refuse a space in it."""
+    return _text(value)
 
 
 def routes(value: Value) -> Expectation:
@@ -376,7 +376,7 @@ _TLS: Final[Mapping[str, Kind]] = {
 }  # fmt: skip
 
 _CLUSTER: Final[Mapping[str, Kind]] = {
-    "name": _name_without_spaces, "listen": _listen, "port": _number, "host": _text, "net": _text,
+    "name": peer_name, "listen": _listen, "port": _number, "host": _text, "net": _text,
     "authorization": _map, "routes": routes, "tls": _map, "cluster_advertise": _text, "advertise": _text,
     "no_advertise": _flag, "connect_retries": _number, "connect_backoff": _flag, "permissions": _map,
     "pool_size": _number, "accounts": _text_or_texts, "compression": _compression, "ping_interval": _duration,
@@ -411,7 +411,7 @@ RESOLVER: Final[Mapping[str, Kind]] = {
 }  # fmt: skip
 
 TOP: Final[Mapping[str, Kind]] = {
-    "listen": _listen, "client_advertise": _text, "port": _number, "server_name": _name_without_spaces,
+    "listen": _listen, "client_advertise": _text, "port": _number, "server_name": peer_name,
     "host": _text, "net": _text, "debug": _flag, "trace": _flag, "trace_verbose": _flag, "trace_headers": _flag,
     "logtime": _flag, "logtime_utc": _flag, "mappings": _mappings, "maps": _mappings, "disable_sublist_cache": _flag,
     "no_sublist_cache": _flag, "accounts": _accounts, "default_sentinel": _text, "authorization": _map,
@@ -466,7 +466,7 @@ _USER: Final[Mapping[str, Kind]] = {
 }  # fmt: skip
 
 _GATEWAY: Final[Mapping[str, Kind]] = {
-    "name": _name_without_spaces, "listen": _listen, "port": _number, "host": _text, "net": _text,
+    "name": peer_name, "listen": _listen, "port": _number, "host": _text, "net": _text,
     "authorization": _map, "tls": _map, "advertise": _text, "connect_retries": _number, "connect_backoff": _flag,
     "gateways": _maps, "reject_unknown": _flag, "reject_unknown_cluster": _flag, "write_deadline": _duration,
     "write_timeout": _WRITE_TIMEOUT,

@@ -16,19 +16,23 @@ from symphony_doctor.formats.nats.config.option_kinds import (
     Kind,
     account_jwt,
     block_of,
+    peer_name,
     routes,
     scalar,
 )
 from symphony_doctor.formats.nats.config.tree import Array, Entry, Map, Scalar, Unknown, Value, has_unknown, one_or_many
 from symphony_doctor.formats.position import FilePosition
 from symphony_doctor.formats.secrets.harmless import is_key_name
+from symphony_doctor.model.server_versions import REFUSES_SPACES_IN_NAMES
+
+_NO_DIRECTORY: Final = "resolver: expected dir with a directory (key in lower case)"
 
 
 class Problem(Struct, frozen=True):
     """A place that the server refuses, or only warns of: ``nats-server -t`` fails for both.
 
     ``since`` is the first version that refuses it, where older ones do not. ``key`` is the setting that identifies
-    the server or its cluster, where that is the problem.
+    the server or its cluster, where that is the problem. ``lacks`` is the setting whose absence is the problem.
     """
 
     position: FilePosition
@@ -36,6 +40,7 @@ class Problem(Struct, frozen=True):
     warning: bool = False
     since: str = ""
     key: str = ""
+    lacks: str = ""
 
 
 def problems(config: Map) -> tuple[Problem, ...]:
@@ -88,6 +93,9 @@ def _check_entry(entry: Entry, name: str, kind: Kind, inner_kinds: Mapping[str, 
         if not has_unknown(value):
             yield Problem(value.position, f"{name}: expected {expected}")
         return
+    if kind is peer_name and " " in str(scalar(value)):
+        since = REFUSES_SPACES_IN_NAMES.since[0]
+        yield Problem(value.position, f"{name}: from NATS {since} on, a name must not contain spaces", since=since)
     # the server accepts a duration without a unit, so that is only a warning
     if kind in DURATIONS and isinstance(scalar(value), int):
         yield Problem(value.position, f"{name}: expected a duration with a unit, such as 10s", warning=True)
@@ -147,7 +155,7 @@ def _check_resolver(block: Map) -> Iterator[Problem]:
     if is_valid and not has_unknown(block):
         conflict = _resolver_conflict(settings)
         if conflict:
-            yield Problem(block.position, conflict)
+            yield Problem(block.position, conflict, lacks="resolver.dir" if conflict == _NO_DIRECTORY else "")
 
 
 def _resolver_conflict(settings: Mapping[str, str]) -> str | None:
@@ -158,7 +166,7 @@ def _resolver_conflict(settings: Mapping[str, str]) -> str | None:
     if resolver_type not in {"FULL", "CACHE"}:
         return "resolver: expected type full, cache or memory (key in lower case)"
     if not settings.get("dir"):
-        return "resolver: expected dir with a directory (key in lower case)"
+        return _NO_DIRECTORY
     if resolver_type == "FULL":
         return _full_resolver_conflict(settings)
     return _cache_resolver_conflict(settings)

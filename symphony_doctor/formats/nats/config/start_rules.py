@@ -265,7 +265,7 @@ def _check_operator_mode(setup: _Setup) -> Iterator[Problem]:
     resolver = setup.get(*_RESOLVER)
     operator_names_resolver = len(operators) == 1 and operators[0].account_server_url
     if resolver is None and not operator_names_resolver:
-        yield Problem(operator_setting.position, "operator: the server needs a resolver as well")
+        yield Problem(operator_setting.position, "operator: the server needs a resolver as well", lacks="resolver.dir")
     yield from _check_sentinel(setup)
     yield from _check_conflicts_with_operator(setup)
     yield from _check_system_account(setup, operators, operator_setting, resolver)
@@ -279,7 +279,7 @@ def _check_settings_that_need_operator(setup: _Setup) -> Iterator[Problem]:
     resolver = setup.get(*_RESOLVER)
     stores_jwts = _resolver_type(resolver) in {"FULL", "CACHE"}
     if resolver is not None and stores_jwts and setup.lacks("trusted", "trusted_keys"):
-        yield Problem(resolver.position, "resolver: it needs an operator")
+        yield Problem(resolver.position, "resolver: it needs an operator", lacks="operator")
 
 
 def _check_sentinel(setup: _Setup) -> Iterator[Problem]:
@@ -347,7 +347,7 @@ def _check_system_account(
             return
     elif not operators[0].system_account and _resolver_type(resolver) in {"FULL", "CACHE"}:
         reason = "system_account: this resolver needs one, and the operator JWT contains none"
-        yield Problem(operator_setting.position, reason)
+        yield Problem(operator_setting.position, reason, lacks="system_account")
     if _lacks_preloaded_system_account(setup, resolver):
         place = setting or operator_setting
         yield Problem(place.position, "system_account: its JWT is missing in resolver_preload")
@@ -642,12 +642,14 @@ def _check_clustered_jetstream(setup: _Setup) -> Iterator[Problem]:
 def _check_server_and_cluster_names(setup: _Setup, cluster: Map) -> Iterator[Problem]:
     """Yield a problem if the server or its cluster has no name. JetStream needs both to run in a cluster."""
     if setup.lacks("server_name"):
-        yield Problem(cluster.position, "server_name: a cluster with JetStream needs it", key="server_name")
+        message = "server_name: a cluster with JetStream needs it"
+        yield Problem(cluster.position, message, key="server_name", lacks="server_name")
     # without cluster.name, the server uses the name of the gateway
     lacks_cluster_name = setup.cluster.lacks("name") and setup.gateway.lacks("name")
     # a part of the block that could not be read may contain the name
     if lacks_cluster_name and cluster.unread is None:
-        yield Problem(cluster.position, "cluster.name: a cluster with JetStream needs it", key="cluster.name")
+        message = "cluster.name: a cluster with JetStream needs it"
+        yield Problem(cluster.position, message, key="cluster.name", lacks="cluster.name")
 
 
 def _check_cluster_options_of_jetstream(jetstream: _Block, cluster: Map) -> Iterator[Problem]:
@@ -671,7 +673,8 @@ def _check_routes(setup: _Setup) -> Iterator[Problem]:
     may_have_routes = are_routes_unknown or bool(list_items(routes))
     may_have_remotes = setup.leafnodes.is_unknown or setup.leafnodes.get("remotes") is not None
     if not may_have_routes and not may_have_remotes:
-        yield Problem(block.map.position, "cluster.routes: a cluster with JetStream needs routes to the other nodes")
+        message = "cluster.routes: a cluster with JetStream needs routes to the other nodes"
+        yield Problem(block.map.position, message, lacks="cluster.routes")
 
 
 def _check_default_domains(setup: _Setup) -> Iterator[Problem]:

@@ -1,0 +1,301 @@
+"""What runs outranks what the files suggest. The nodes are real directories, with the logs that a server writes."""
+
+from __future__ import annotations
+
+import os
+import re
+import time
+from collections.abc import Iterator
+from datetime import datetime
+from pathlib import Path
+
+import pytest
+from msgspec.structs import replace
+
+from symphony_doctor.api import (
+    Cluster,
+    Finding,
+    Remedy,
+    Seen,
+    Severity,
+    Subject,
+    cannot_start,
+    check,
+    separating_settings,
+)
+from symphony_doctor.diagnosis.engine.diagnose import diagnose
+from symphony_doctor.model.command import SettingChange
+from symphony_doctor.model.completion import with_completed_configs
+from symphony_doctor.model.instance import Instance, Override
+from symphony_doctor.model.server import Greeting
+from symphony_doctor.model.steps import Edit
+from symphony_doctor.sources.observation import NodeFiles, ServerAnswers
+from symphony_doctor.testing import judge, judge_all
+from tests.unit.checks.trees import Tree, assembled, observed
+
+STORE_LINE = '  store_dir: "storage"\n'
+RESOLVER_LINE = '  dir: "accounts"\n'
+
+
+class Started(Tree):
+    """Three nodes whose servers have logged a start."""
+
+    def log(self, name: str, *lines: str) -> None:
+        time.sleep(0.02)  # the kernel's clock for files is coarse
+        now = f"{datetime.now():%Y/%m/%d %H:%M:%S.%f}"  # noqa: DTZ005 - as the server writes it
+        with (self.directory(name) / "nats.log").open("a") as file:
+            file.writelines(f"[7] {now} [INF] {line}\n" for line in lines)
+        time.sleep(0.02)
+
+    def start(self, *names: str, data: str = ".", port: int = 4222, loads: str = "nats.config") -> None:
+        """Log a start with the data below ``data`` in each node's directory."""
+        for name in names or self.names:
+            folder = Path(os.path.normpath(self.directory(name) / data))
+            (folder / "storage/jetstream" / self.identity.symphony.key).mkdir(parents=True, exist_ok=True)
+            self.log(
+                name,
+                "Starting nats-server",
+                f"  Name:     {name}",
+                *([f"Using configuration file: {self.directory(name) / loads} "] if loads else []),
+                f"Managing all jwt in exclusive directory {folder}/accounts",
+                f'  Store Directory: "{"storage" if data == "." else folder / "storage"}/jetstream"',
+                "Listening for websocket clients on ws://0.0.0.0:9222",
+                "Listening for route connections on 0.0.0.0:6222",
+                f"Listening for client connections on 0.0.0.0:{port}",
+                "Server is ready",
+            )
+
+    def everywhere(self, old: str, new: str = "") -> None:
+        for name in self.names:
+            self.replace(name, "nats.config", old, new)
+
+    def append(self, name: str, text: str) -> None:
+        self.edit(name, "nats.config", lambda former: former + text)
+
+    def move_accounts(self, data: str) -> None:
+        for name in self.names:
+            (self.directory(name) / data).mkdir()
+            (self.directory(name) / "accounts").rename(self.directory(name) / data / "accounts")
+
+    def running(self, *, version: str = "2.15.1", stopped: str = "", **instance: object) -> Cluster:
+        """Return the cluster whose servers have processes and send their greetings."""
+        observations = []
+        for files in observed(*map(self.directory, self.names)):
+            name = Path(files.directory).name if isinstance(files, NodeFiles) else ""
+            if name in {"", stopped}:
+                observations.append(files)
+                continue
+            greeting = Greeting(name, f"N{name}", version, "symphony-cluster", True, True, False, ())  # noqa: FBT003
+            process = Seen(Instance(is_running=True, started_at=time.time() - 600, **instance), name)
+            observations.append(replace(files, instance=process))
+            observations.append(ServerAnswers(f"{name}:4222", files.directory, Seen(greeting, "INFO")))
+        return assembled(observations)
+
+
+def set_by_symphony(cluster: Cluster, name: str) -> dict[str, str]:
+    return {setting.key: setting.shown for setting in cluster.node(name).nats_config.get().set_by_symphony}
+
+
+def alarms(cluster: Cluster) -> set[str]:
+    """Return the codes of the checks of files and stores that warn."""
+    outcomes = {code: outcome for code, outcome in judge_all(cluster).items() if re.match("CF|DL|RT004|JS01[35]", code)}
+    return {
+        code
+        for code, outcome in outcomes.items()
+        if any((finding.severity or outcome.check.severity) > Severity.INFO for finding in outcome.findings)
+    }
+
+
+@pytest.fixture
+def tree(tmp_path: Path) -> Started:
+    return Started(tmp_path)
+
+
+def test_a_server_that_uses_its_file_has_nothing_from_symphony(tree: Started) -> None:
+    tree.start()
+    cluster = tree.running()
+    assert not set_by_symphony(cluster, "node1")
+    assert not alarms(cluster)
+
+
+@pytest.mark.parametrize("is_in_file", [False, True])
+def test_the_data_is_read_where_symphony_keeps_it(tree: Started, is_in_file: bool) -> None:  # noqa: FBT001
+    if not is_in_file:
+        tree.everywhere(STORE_LINE)
+        tree.everywhere(RESOLVER_LINE)
+    tree.move_accounts("data")
+    tree.start(data="data")
+    cluster = tree.running()
+    node = cluster.node("node2")
+    assert node.store.get().path == f"{tree.directory('node2')}/data/storage/jetstream"
+    assert tree.user.key in node.accounts.get()
+    assert not alarms(cluster)
+    assert not cannot_start(node)
+    assert not separating_settings(cluster, node)
+
+
+def test_a_missing_jwt_is_found_in_the_directory_that_symphony_sets(tree: Started) -> None:
+    tree.everywhere(RESOLVER_LINE)
+    tree.move_accounts("data")
+    tree.start(data="data")
+    (tree.directory("node2") / f"data/accounts/{tree.user.key}.jwt").unlink()
+    assert [finding.nodes for finding in judge("AC001", tree.running()).findings] == [("node2",)]
+
+
+def test_a_stopped_peer_without_a_log_gets_the_values_of_the_others(tree: Started) -> None:
+    tree.everywhere(RESOLVER_LINE)
+    tree.move_accounts("data")
+    tree.start(data="data")
+    (tree.directory("node3") / "nats.log").unlink()
+    cluster = tree.running(stopped="node3")
+    assert cluster.node("node3").store.get().path == f"{tree.directory('node3')}/data/storage/jetstream"
+    assert not alarms(cluster)
+
+
+def test_a_peer_on_the_same_machine_never_gets_the_store_of_another(tree: Started) -> None:
+    tree.start("node1", data="../elsewhere")
+    files = [each for each in tree.running(stopped="node3").nodes if each.name != "node2"]
+    assert "jetstream.store_dir" in set_by_symphony(replace(tree.cluster(), nodes=tuple(files)), "node1")
+    stopped = files[1].nats_config.get()
+    assert stopped.is_set_by_symphony("jetstream.store_dir")
+    assert stopped.lacking("jetstream.store_dir")
+
+
+def test_stopped_nodes_show_their_last_start(tree: Started) -> None:
+    tree.everywhere(RESOLVER_LINE)
+    tree.everywhere("server_name: node", "# node")
+    tree.start()
+    cluster = tree.cluster()
+    assert [node.peer_name for node in cluster.nodes if not cannot_start(node)] == list(tree.names)
+
+
+def test_a_file_that_no_server_has_started_with_keeps_its_problem(tree: Started) -> None:
+    tree.everywhere(RESOLVER_LINE)
+    assert "CF001" in alarms(tree.cluster())
+
+
+def test_a_key_that_a_newer_server_accepts_is_no_problem(tree: Started) -> None:
+    tree.append("node2", "option_of_tomorrow: 5\n")
+    tree.start()
+    assert not alarms(tree.running()) - {"CF009"}
+
+
+def test_a_reload_shows_that_a_file_can_be_parsed(tree: Started) -> None:
+    tree.start()
+    tree.append("node2", "option_of_tomorrow: 5\n")
+    assert cannot_start(tree.running().node("node2"))
+    tree.log("node2", "Reloaded server configuration ")
+    assert not cannot_start(tree.running().node("node2"))
+
+
+def test_a_reload_does_not_show_that_a_file_starts(tree: Started) -> None:
+    tree.start()
+    tree.routes("node2")
+    tree.log("node2", "Reloaded server configuration ")
+    assert cannot_start(tree.running().node("node2"))
+
+
+@pytest.mark.parametrize("line", [STORE_LINE, RESOLVER_LINE, "server_name: node2\n"])
+@pytest.mark.parametrize("keeps_time", [False, True])
+def test_an_edit_under_a_running_server_is_not_taken_for_symphony(tree: Started, line: str, keeps_time: bool) -> None:  # noqa: FBT001
+    tree.start()
+    tree.replace("node2", "nats.config", line, "")
+    if keeps_time:  # as with `rsync -a`
+        os.utime(tree.directory("node2") / "nats.config", (1e9, 1e9))
+    cluster = tree.running()
+    node = cluster.node("node2")
+    assert not set_by_symphony(cluster, "node2")
+    assert cannot_start(node) or separating_settings(cluster, node)
+
+
+def test_an_edit_of_an_included_file_is_a_change(tree: Started) -> None:
+    tree.write("node2", "more.conf", "ping_max: 2\n")
+    tree.append("node2", "include more.conf\n")
+    tree.start()
+    tree.write("node2", "more.conf", "ping_maxx: 2\n")
+    assert cannot_start(tree.running().node("node2"))
+
+
+def test_a_prediction_covers_only_the_edit(tree: Started) -> None:
+    tree.everywhere(STORE_LINE)
+    tree.everywhere(RESOLVER_LINE)
+    tree.start(data="./")
+    tree.append("node2", "ping_maxx: 2\n")
+    cluster = tree.running()
+    assert [problem.message for problem in cluster.node("node2").nats_config.get().problems] == [
+        "unknown field ping_maxx"
+    ]
+    assert not separating_settings(cluster, cluster.node("node2"))
+
+
+@pytest.mark.parametrize(("loads", "is_fault"), [("", False), ("generated.conf", False), ("nats.config", True)])
+def test_the_resolver_after_an_edit_of_every_file(tree: Started, loads: str, is_fault: bool) -> None:  # noqa: FBT001
+    """A server that has loaded nats.config itself has found the directory there."""
+    tree.start(loads=loads)
+    tree.everywhere(RESOLVER_LINE)
+    assert cannot_start(tree.running().node("node2")) == is_fault
+
+
+def test_a_file_that_nats_config_names_can_vanish_after_the_start(tree: Started) -> None:
+    (tree.directory("node2") / "run").mkdir()
+    tree.append("node2", 'pid_file: "run/nats.pid"\n')
+    tree.start()
+    (tree.directory("node2") / "run").rmdir()
+    assert cannot_start(tree.running().node("node2"))
+
+
+@pytest.mark.parametrize("is_upgraded", [False, True])
+def test_a_name_with_a_space_stops_only_a_newer_program(tree: Started, is_upgraded: bool) -> None:  # noqa: FBT001
+    tree.everywhere("name: symphony-cluster", 'name: "symphony cluster"')
+    tree.start()
+    assert cannot_start(tree.running(version="2.10.26", is_program_replaced=is_upgraded).node("node2")) == is_upgraded
+
+
+def test_an_option_of_the_start_command_is_not_symphony_s(tree: Started) -> None:
+    tree.start(port=4333)
+    assert set_by_symphony(tree.running(), "node2") == {"port": "4333"}
+    assert not set_by_symphony(tree.running(overrides=(Override("-p", "port", "4333"),)), "node2")
+
+
+def test_an_unseen_start_command_may_explain_the_value_of_one_node(tree: Started) -> None:
+    tree.start("node1", "node3")
+    tree.start("node2", port=4333)
+    assert not set_by_symphony(tree.running(stopped="node2"), "node2")
+
+
+@pytest.mark.parametrize(("open_store", "is_used"), [("/srv/storage/jetstream", True), ("/srv/old/jetstream", False)])
+def test_open_files_outrank_the_file_unless_the_store_may_have_been_moved(
+    tree: Started,
+    open_store: str,
+    is_used: bool,  # noqa: FBT001
+) -> None:
+    node = tree.cluster().node("node1")
+    process = Instance(is_running=True, started_at=time.time() + 1, open_store=open_store)
+    (completed,) = with_completed_configs([replace(node, instance=Seen(process, "node1"))])
+    assert completed.nats_config.get().is_set_by_symphony("jetstream.store_dir") == is_used
+
+
+def test_a_template_that_has_started_is_not_called_unreadable(tree: Started) -> None:
+    tree.everywhere('"storage"', "{{ .Storage.Location }}/storage")
+    for name in tree.names:
+        tree.write(name, "nats.log", "")
+    files = observed(tree.directory("node1"))
+    process = Instance(is_running=True, started_at=time.time() + 1, open_store="/srv/storage/jetstream")
+    assert judge("CF001", assembled(files)).findings
+    assert not judge("CF001", assembled([replace(files[0], instance=Seen(process, "node1"))])).findings
+
+
+@pytest.mark.parametrize(("key", "is_offered"), [("port", False), ("ping_max", True)])
+def test_no_remedy_edits_a_setting_of_symphony(tree: Started, key: str, is_offered: bool) -> None:  # noqa: FBT001
+    tree.start(port=4333)
+    edit = Remedy("Edit it", (Edit(("nats.config",), SettingChange(key, "set", "5"), node="node2"),))
+
+    @check("ACME001", name="setting", severity=Severity.WARNING, needs=())
+    def setting(cluster: Cluster) -> Iterator[Finding]:
+        """A setting is wrong."""
+        yield Finding("It is wrong", "", Subject("node", "node2"), ("node2",), (), (edit,))
+
+    (reported,) = diagnose([setting], tree.running()).findings
+    (remedy,) = reported.finding.remedies
+    assert bool(remedy.procedure) == is_offered
+    assert ("Symphony does not take it from nats.config" in remedy.title) != is_offered
