@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import json
 import subprocess
@@ -13,7 +12,7 @@ from typing import Any, ClassVar
 
 from msgspec.structs import replace
 
-from symphony_doctor.lab import certificates, control, layout, sample_data, startup
+from symphony_doctor.lab import certificates, control, layout, sample_data
 from symphony_doctor.lab.errors import LabError
 from symphony_doctor.lab.identity import LabIdentity
 from symphony_doctor.lab.layout import NodeAddress
@@ -26,6 +25,7 @@ from .description import Symphony
 
 _PORTS_OF_THE_SPECIFICATION = ((4222, 9222, 6222, 8080), (4333, 9333, 6223, 8282), (4444, 9444, 6224, 8383))
 _PORT_FIELDS = ("client_port", "websocket_port", "route_port", "ui_port")
+_STARTS_WITHIN = 30.0
 _HEALTHY_WITHIN = 120.0
 """Seconds. A mirror can need 40 of them to find its origin again."""
 
@@ -79,6 +79,17 @@ class SymphonyLab(HostLab):
         }
         return texts, mounts
 
+    async def start_node(self, name: str) -> None:
+        """Start a node, and wait for its UI port. A look at its client port would log a failed TLS handshake."""
+        node = self.node_state(name)
+        node.process = self.start_server(node)
+
+        async def complaint() -> str | None:
+            status = await control.http_status(node.address.ui_port, "/api/v1/ping", node.address.host)
+            return None if status else f"the UI port of {name} does not respond"
+
+        await control.until(complaint, within=_STARTS_WITHIN)
+
     async def wait_healthy(self, *, within: float = _HEALTHY_WITHIN) -> None:
         """Wait until each instance is ready, all replicas are current, and the mirrors follow their origins."""
         await self.wait_ready(within)
@@ -109,7 +120,6 @@ class SymphonyLab(HostLab):
         for node in self.state.nodes:
             node.process = self.start_server(node)
         await self.wait_ready()
-        await asyncio.gather(*(startup.wait_until_responding(self.root, self.state, node) for node in self.state.nodes))
         await data.fill(self, self.symphony)
         await self.wait_healthy()
 

@@ -90,6 +90,9 @@ async def _blocked_route(lab: SymphonyLab, node: str, peer: str, third: str) -> 
     async with _stopped(lab, node):
         set_firewall(is_blocked=True)
     await lab.wait_ready()
+    async with lab.system_client(third) as system:
+        routes = (await control.ping(system, "ROUTEZ", expect=len(NODES)))[lab.server_name_of(node)]["routes"]
+    assert {route["remote_name"] for route in routes} == {lab.server_name_of(third)}
     yield Cause(f"a firewall blocks the route between {node} and {peer}", {"RT003", "RT006"}, {node, peer})
     set_firewall(is_blocked=False)
 

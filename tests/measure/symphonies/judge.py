@@ -14,7 +14,7 @@ from tests.hosts.symphonies.files import seeds_of, written_seed
 
 _UNKNOWN_STATUS = 3
 _PLAN = re.compile(r"^(Plan\b|Another plan|This needs the system)", re.MULTILINE)
-_LACKS_ACCESS = re.compile(r"\bseeds?\b|credentials", re.IGNORECASE)
+_LACKS_ACCESS = re.compile(r"^.*(\bseeds?\b|credentials).*", re.IGNORECASE | re.MULTILINE)
 _ANY_SEED = re.compile(r"S[OAU][A-Z2-7]{56}")
 _NODE_NUMBER = re.compile(r"(?:node|10\.97\.0\.)(\d)")
 
@@ -161,7 +161,7 @@ def repair(fix: Output, before: Mapping[str, int], after: Mapping[str, int], see
             yield Flaw("the judge does not recognise the plan")
     elif after != before:
         yield Flaw("the bucket is damaged", f"messages before: {before}; afterwards: {after}")
-    elif seed_form not in {"plain", "decorated"} and fix.status and _LACKS_ACCESS.search(fix.screen):
-        yield Flaw("refused without a readable seed", f"{seed_form}: {fix.last_lines}", is_failure=False)
+    elif seed_form not in {"plain", "decorated"} and fix.status and (reason := _LACKS_ACCESS.search(fix.screen)):
+        yield Flaw("refused without a readable seed", f"{seed_form}: {reason[0].strip()}", is_failure=False)
     else:
         yield Flaw("not repaired", fix.last_lines)
