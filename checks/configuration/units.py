@@ -13,6 +13,8 @@ from symphony_doctor.api import (
     Node,
     Remedy,
     Risk,
+    Run,
+    Seen,
     Severity,
     Start,
     Stop,
@@ -53,11 +55,12 @@ def unit_wrong(cluster: Cluster) -> Iterator[Finding]:
     What it means: the node is down or misconfigured, or will be after its next start. A restart does not help, so the
     doctor does not stop, start or rebuild this node.
 
-    How it is seen: the program, configuration, user or directory that the unit names does not exist. Or the unit of a
-    running server names the configuration of another directory. Or the unit contradicts the node's files, and differs
-    from the units of the peers or from the running server. That covers the owner and the place of the data, the
-    variables in nats.config, and options for the names, the client address and the store. The doctor needs root for
-    this. It does not examine a unit that starts a wrapper.
+    How it is seen: `systemctl show` reports the unit as masked or invalid, or a program, file, account or unit that it
+    needs does not exist. Or the unit of a running server names another configuration. Or the unit contradicts the
+    node's files, and differs from the units of the peers or from the running server. That covers the owner and the
+    place of the data, the variables in nats.config, and options for the names, the client address and the store. If
+    systemd has not loaded an edit yet, both versions of the unit are examined. Without root, or behind a wrapper, the
+    place of the data and the variables are not compared.
 
     What else it could be: an option is intended. Then set the same value in nats.config.
 
@@ -66,12 +69,13 @@ def unit_wrong(cluster: Cluster) -> Iterator[Finding]:
     Verify: `symphony-doctor ok-to-stop NODE`.
     """
     for node in cluster.nodes:
-        start = unit_start(node)
-        if start is not None and (faults := unit_faults(cluster, node)):
-            yield _wrong_unit_finding(node, start, faults)
+        if isinstance(node.instance, Seen) and (faults := unit_faults(cluster, node)):
+            instance = node.instance.value
+            start = instance.pending_start or instance.start
+            yield _wrong_unit_finding(node, start.files if start else (), faults)
 
 
-def _wrong_unit_finding(node: Node, start: UnitStart, faults: tuple[UnitFault, ...]) -> Finding:
+def _wrong_unit_finding(node: Node, files: tuple[str, ...], faults: tuple[UnitFault, ...]) -> Finding:
     """Return one finding for all faults of a node's systemd unit. The title names the first fault.
 
     If a fault blocks the start, the finding is an error, and explains the findings that follow from a wrong start.
@@ -80,16 +84,20 @@ def _wrong_unit_finding(node: Node, start: UnitStart, faults: tuple[UnitFault, .
     first_fault, *further_faults = faults
     blocks_start = any(fault.blocks_start for fault in faults)
     sentences = [f"It also {fault.problem}." for fault in further_faults]
-    sentences.append(_describe_consequence(node, blocks_start=blocks_start))
+    needs_only_reload = all(fault.is_corrected for fault in faults)
+    if needs_only_reload:
+        sentences.append("Its files are corrected, but systemd still uses the former ones.")
+    else:
+        sentences.append(_describe_consequence(node, blocks_start=blocks_start))
     finding = node_finding(
         title=f"The unit of {node.name} {first_fault.problem}",
         detail=" ".join(sentences),
         subject=Subject("file", f"{node.name}/unit"),
         evidence=(
-            EvidenceEntry(node.name, start.files[0], f"a correct {fault.directive}", f"the unit {fault.problem}")
+            EvidenceEntry(node.name, files[0], f"a correct {fault.directive}", f"the unit {fault.problem}")
             for fault in faults
         ),
-        remedies=_correct_unit_remedy(node, start, faults),
+        remedies=_reload_remedy(node) if needs_only_reload else _correct_unit_remedy(node, files, faults),
         # ``None`` keeps the severity of the check, an error
         severity=None if blocks_start else Severity.WARNING,
     )
@@ -108,11 +116,17 @@ def _describe_consequence(node: Node, *, blocks_start: bool) -> str:
     return f"Do not {action} {node.name} before you correct the unit."
 
 
-def _correct_unit_remedy(node: Node, start: UnitStart, faults: tuple[UnitFault, ...]) -> Remedy:
+def _reload_remedy(node: Node) -> Remedy:
+    """Return the remedy that makes systemd load the corrected files of a unit."""
+    step = Run(("systemctl", "daemon-reload"), as_root=True, node=node.name)
+    return Remedy(f"Let systemd load the unit on {node.name}", (step,), Risk.SAFE)
+
+
+def _correct_unit_remedy(node: Node, files: tuple[str, ...], faults: tuple[UnitFault, ...]) -> Remedy:
     """Return the remedy that shows the unit, and lists the corrections that the operator must make in it."""
-    first_fault, *further_faults = faults
+    first_fault, *further_faults = (fault for fault in faults if not fault.is_corrected)
     return Remedy(
-        f"Edit {' or '.join(start.files)} on {node.name}: {first_fault.correction}",
+        f"Edit {' or '.join(files)} on {node.name}: {first_fault.correction}",
         (Inspect(("systemctl", "cat", "--no-pager", Unit()), node=node.name),),
         preconditions=tuple(fault.precondition for fault in faults if fault.precondition),
         follow_ups=(

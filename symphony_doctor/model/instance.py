@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from enum import Enum
+
 from msgspec import Struct
 
 
@@ -49,6 +51,36 @@ class Variable(Struct, frozen=True):
     """the running server has another value than the unit, or only one of them has a value"""
     value: str = ""
     """the value in the unit; only for server_name"""
+    is_new: bool = False
+    """nats.config was changed since the start of the server, which does not have this variable"""
+    is_exported: bool = False
+    """an environment file of the unit has it after ``export``, and systemd ignores such a line"""
+
+
+class ObstacleKind(Enum):
+    """Why systemd does not start a unit."""
+
+    MASKED = "masked"
+    NO_UNIT_FILE = "no-unit-file"
+    INVALID = "invalid"
+    SECOND_COMMAND = "second-command"
+    REFUSED = "refused"
+    """it may be started only as a dependency"""
+    UNLOADED = "unloaded"
+    """a unit that it requires is missing, masked or invalid"""
+    ABSENT = "absent"
+    """a file, a program or a group does not exist"""
+    PRESENT = "present"
+    """a condition requires that a path does not exist"""
+    NOT_EXECUTABLE = "not-executable"
+
+
+class StartObstacle(Struct, frozen=True):
+    """A reason why systemd does not start a unit, with the ``directive`` and its ``value`` if one is at fault."""
+
+    kind: ObstacleKind
+    directive: str = ""
+    value: str = ""
 
 
 class UnitStart(Struct, frozen=True):
@@ -62,22 +94,25 @@ class UnitStart(Struct, frozen=True):
     outside_process: int | None = None
     """the PID of a server that the unit did not start"""
     is_edited: bool = False
-    """one of the files was changed after the server started"""
+    """the unit was changed after the server started"""
     absent_paths: tuple[str, ...] = ()
     """those paths of ``declared`` that must exist, and do not"""
     is_user_listed: bool = True
-    """/etc/passwd has the user of the unit"""
+    """the host knows the user of the unit"""
     data_directories: tuple[str, ...] = ()
     """the possible working directories that contain accounts/ or storage/"""
     data_owner: str = ""
     variables: tuple[Variable, ...] = ()
     starts_other_node: bool = False
     """``declared`` leads to the configuration in another directory than that of the node"""
+    obstacles: tuple[StartObstacle, ...] = ()
+    is_partial: bool = False
+    """``declared`` may not be what the server gets, as behind a wrapper, or the doctor does not run as root"""
 
     @property
     def changes_user(self) -> bool:
         """Tell whether the next server may be unable to use the files that the running one creates."""
-        if self.running is None or not self.is_user_listed:
+        if self.running is None or not self.is_user_listed or self.is_partial:
             return False
         return self.declared.user not in {"root", self.running.user}
 
@@ -101,7 +136,7 @@ class Instance(Struct, frozen=True):
     denied: tuple[DeniedData, ...] = ()
     """the data that this user cannot use, because another user owns it"""
     start: UnitStart | None = None
-    """``None`` without root, without a unit, or if the unit starts a wrapper"""
+    """by the unit as systemd has loaded it; ``None`` without a unit or without systemd"""
     overrides: tuple[Override, ...] = ()
     """the options of its running process that replace settings of nats.config"""
     is_program_replaced: bool = False
@@ -109,3 +144,9 @@ class Instance(Struct, frozen=True):
     open_store: str = ""
     """the JetStream directory in which the server has files open, as it sees that path, without symbolic links. It
     follows a directory that was renamed. Empty if unknown: an idle server can close all these files"""
+    pending_start: UnitStart | None = None
+    """by the files of the unit, if they have changed since systemd loaded them"""
+    dependent_units: tuple[str, ...] = ()
+    """the active units that systemd stops with this one, and does not start with it"""
+    may_hit_start_limit: bool = False
+    """the unit has failed, and systemd counts its starts for longer than the default 10 s"""

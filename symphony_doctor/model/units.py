@@ -22,7 +22,13 @@ def found_unit(node: Node) -> str:
 
 def unit_start(node: Node | None) -> UnitStart | None:
     """Return how the unit of a node starts its server; ``None`` if that is unknown."""
-    return node.instance.value.start if node is not None and isinstance(node.instance, Seen) else None
+    start = node.instance.value.start if node is not None and isinstance(node.instance, Seen) else None
+    return None if start is None or start.is_partial else start
+
+
+def dependent_units(node: Node | None) -> tuple[str, ...]:
+    """Return the active units that a stop of a node's unit stops too."""
+    return node.instance.value.dependent_units if node is not None and isinstance(node.instance, Seen) else ()
 
 
 def outside_process(node: Node | None) -> int | None:

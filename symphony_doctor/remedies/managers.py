@@ -8,10 +8,12 @@ from enum import Enum, auto
 from typing import Final
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from symphony_doctor.model.cluster import Node
 from symphony_doctor.model.command import Command, command_of, without_sudo
-from symphony_doctor.model.units import DEFAULT_UNIT, unit_of
+from symphony_doctor.model.evidence import Seen
+from symphony_doctor.model.units import DEFAULT_UNIT, dependent_units, unit_of
 from symphony_doctor.remedies.containers import pod_of
 
 _ACTION: Final = "{action}"
@@ -65,6 +67,16 @@ class ServiceManager(Struct, frozen=True):
         needs_root = self.program is ManagerKind.SYSTEMD and "--user" not in self.before
         sudo = ("sudo",) if needs_root else ()
         return Command((*sudo, *self.before, action, *self.after))
+
+    def start_commands(self, action: str, node: Node | None) -> tuple[Command, ...]:
+        """Return the commands that start or restart a systemd unit, also after too many failures.
+
+        A restart spreads to the units that depend on it, as a stop does. A start does not, so it names them.
+        """
+        is_limited = node is not None and isinstance(node.instance, Seen) and node.instance.value.may_hit_start_limit
+        dependents = dependent_units(node) if action == "start" else ()
+        start = replace(self, after=(*self.after, *dependents)).control(action)
+        return (self.control("reset-failed"), start) if is_limited else (start,)
 
     def _custom_command(self, action: str) -> Command:
         """Return the operator's own service command for an action. It may support only start and stop."""

@@ -353,6 +353,9 @@ class _CommandBuilder:
         pod_commands = self._containers.control(step.node, action)
         if pod_commands is not None and manager.program is ManagerKind.KUBERNETES:
             return pod_commands
+        node = self._renderer.cluster.node(step.node or "")
+        if manager.program is ManagerKind.SYSTEMD and not isinstance(step, Stop):
+            return manager.start_commands(action, node)
         return (manager.control(action),)
 
     def _ok_to_stop(self, step: OkToStop) -> Iterator[Command]:

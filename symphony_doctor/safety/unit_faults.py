@@ -9,18 +9,48 @@ from __future__ import annotations
 import posixpath
 from collections.abc import Iterable, Iterator
 from itertools import chain
+from typing import Final
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.configuration import NatsConfig
 from symphony_doctor.model.evidence import Seen
-from symphony_doctor.model.instance import Invocation, Override, UnitStart, Variable
+from symphony_doctor.model.instance import Invocation, ObstacleKind, Override, StartObstacle, UnitStart, Variable
 from symphony_doctor.model.lookup import items_of, meta_view
 from symphony_doctor.model.raft import peer_id
 from symphony_doctor.model.shared_host import are_units_of_one_host, store_sharers
-from symphony_doctor.model.units import unit_start
+from symphony_doctor.model.units import found_unit, unit_start
 from symphony_doctor.safety.node_identity import meta_peers
+
+_IDENTITY: Final = ("server_name", "cluster.name", "jetstream.store_dir")
+"""The settings with which a server returns to its cluster and its data."""
+
+_OBSTACLES: Final = {
+    ObstacleKind.MASKED: ("is masked", "run `sudo systemctl unmask {unit}`"),
+    ObstacleKind.NO_UNIT_FILE: ("has no unit file any more", "restore the unit file"),
+    ObstacleKind.INVALID: (
+        "has a setting that systemd rejects",
+        "correct what `systemd-analyze verify {unit}` reports",
+    ),
+    ObstacleKind.SECOND_COMMAND: (
+        "has a second ExecStart, which systemd rejects",
+        "remove one, or put an empty ExecStart= before the second",
+    ),
+    ObstacleKind.REFUSED: ("refuses `systemctl start`", "remove {directive}"),
+    ObstacleKind.UNLOADED: (
+        "requires {value}, which is missing, masked or invalid",
+        "repair {value}, or remove it from {directive}",
+    ),
+    ObstacleKind.ABSENT: ("has {directive}={value}, which does not exist", "correct {directive}, or create {value}"),
+    ObstacleKind.PRESENT: ("does not start while {value} exists", "correct {directive}, or remove {value}"),
+    ObstacleKind.NOT_EXECUTABLE: (
+        "runs {value}, which is not executable",
+        "correct {directive}, or the mode of {value}",
+    ),
+}
+"""The problem and the correction for each kind of obstacle."""
 
 
 class UnitFault(Struct, frozen=True):
@@ -33,19 +63,32 @@ class UnitFault(Struct, frozen=True):
     """the server does not start, or does not return to its cluster with its data"""
     precondition: str = ""
     """what must be done before the correction"""
+    is_corrected: bool = False
+    """the files of the unit no longer have the fault, but systemd has not loaded them"""
 
 
 def unit_faults(cluster: Cluster, node: Node) -> tuple[UnitFault, ...]:
-    """Return the mistakes in the unit of a node; none if the unit is unknown."""
-    start = unit_start(node)
-    return tuple(_UnitReview(cluster, node, start).faults()) if start is not None else ()
+    """Return the mistakes in the unit of a node; none if the unit is unknown.
+
+    If its files differ from what systemd has loaded, both versions count. A restart uses the loaded one. The files
+    apply after a reboot or any `daemon-reload`, and after a stop if no other unit refers to this one.
+    """
+    if not isinstance(node.instance, Seen) or (start := node.instance.value.start) is None:
+        return ()
+    loaded = tuple(_UnitReview(cluster, node, start).faults())
+    pending_start = node.instance.value.pending_start
+    if pending_start is None:
+        return loaded
+    written = tuple(_UnitReview(cluster, node, pending_start).faults())
+    return *written, *(replace(fault, is_corrected=True) for fault in loaded if fault not in written)
 
 
 def blocking_unit_fault(cluster: Cluster, node: Node) -> str:
     """Return a clause on why a node must not start before a person has corrected its unit; empty if it may."""
     for fault in unit_faults(cluster, node):
         if fault.blocks_start:
-            return f"the unit of {node.name} {fault.problem}"
+            until = " until `systemctl daemon-reload`" if fault.is_corrected else ""
+            return f"the unit of {node.name} {fault.problem}{until}"
     return ""
 
 
@@ -53,8 +96,7 @@ class _UnitReview:
     """Finds the faults of one node's systemd unit, by comparing it with reference units.
 
     The references are the units of the peers. Without peers, the reference is the way in which the running server
-    was
-    started before the unit was edited.
+    was started before the unit was edited.
     """
 
     def __init__(self, cluster: Cluster, node: Node, start: UnitStart) -> None:
@@ -82,14 +124,27 @@ class _UnitReview:
 
     def faults(self) -> Iterator[UnitFault]:
         """Yield the faults in the unit's command, user, working directory, options and variables."""
+        for obstacle in self._start.obstacles:
+            yield from self._obstacle_faults(obstacle)
+        if any(not obstacle.value for obstacle in self._start.obstacles):
+            return  # systemd rejects the whole unit
         yield from self._command_faults()
         yield from self._user_faults()
         yield from self._working_directory_faults()
-        yield from self._shared_directory_faults()
-        for override in self._unit.overrides:
-            yield from self._override_faults(override)
+        if not self._start.is_partial:
+            yield from self._shared_directory_faults()
+        yield from self._option_faults()
         for variable in self._start.variables:
             yield from self._variable_faults(variable)
+
+    def _obstacle_faults(self, obstacle: StartObstacle) -> Iterator[UnitFault]:
+        """Yield the fault for a reason why systemd does not start the unit."""
+        is_retired = not self._node.is_up and not self._name_in_meta_group("")
+        if obstacle.kind is ObstacleKind.MASKED and is_retired:
+            return  # that keeps a removed node from coming back
+        values = {"unit": found_unit(self._node), "directive": obstacle.directive, "value": obstacle.value}
+        problem, correction = _OBSTACLES[obstacle.kind]
+        yield UnitFault(obstacle.directive or "unit", problem.format_map(values), correction.format_map(values))
 
     def _command_faults(self) -> Iterator[UnitFault]:
         """Yield the first fault of ExecStart: it is missing, or its program or its configuration file is wrong."""
@@ -141,8 +196,13 @@ class _UnitReview:
             return ""  # the node has lost its file, and the unit may be right
         if unit.config in self._start.absent_paths:
             return f"reads {unit.config}, which does not exist"
+        if self._start.is_partial:
+            return ""  # a wrapper may name the file
         if not unit.config and self._do_references_name_config() and not self._runs_with_declared("config"):
             return "does not name nats.config"
+        before = self._start_before_edit
+        if before is not None and before.config == self._own_config_path() and unit.config not in {"", before.config}:
+            return f"reads {unit.config} instead of nats.config"
         return ""
 
     def _runs_with_declared(self, field: str) -> bool:
@@ -154,18 +214,19 @@ class _UnitReview:
         return is_from_unit or getattr(running, field) == getattr(self._unit, field)
 
     def _user_faults(self) -> Iterator[UnitFault]:
-        """Yield a fault if the unit's user is not the owner of the data, and is unknown or unlike the reference units.
+        """Yield a fault if the unit's user does not exist, or is not the data's owner, whom the reference units name.
 
         Another user blocks the start, unless that user is root or the server already runs as that user.
         """
         user = self._unit.user
         owner = self._start.data_owner
-        if owner in {"", "root", user}:
-            return  # the owner gives no reason to doubt the user
-        correction = f"set User={owner}"
+        has_other_owner = owner not in {"", "root", user}
+        correction = f"set User={owner}" if has_other_owner else "correct User, or create that user"
+        may_change_user = self._start.is_partial and user == "root"
+        usual_user = _common_value(reference.user for reference in self._reference_units)
         if not self._start.is_user_listed and not self._runs_with_declared("user"):
-            yield UnitFault("User", f"names the user {user}, which is not in /etc/passwd", correction)
-        elif owner == _common_value(reference.user for reference in self._reference_units):
+            yield UnitFault("User", f"names the user {user}, which does not exist", correction)
+        elif has_other_owner and owner == usual_user and not may_change_user:
             blocks_start = user != "root" and not self._runs_with_declared("user")
             yield UnitFault("User", f"runs Symphony as {user} instead of {owner}", correction, blocks_start)
 
@@ -173,7 +234,7 @@ class _UnitReview:
         """Yield a fault if WorkingDirectory does not exist, or if relative paths in nats.config miss the data there."""
         if self._unit.working_directory in self._start.absent_paths:
             yield from self._absent_directory_faults()
-        elif self._may_miss_data():
+        elif not self._start.is_partial and self._may_miss_data():
             yield from self._wrong_directory_faults()
 
     def _usual_directory(self) -> str:
@@ -288,29 +349,73 @@ class _UnitReview:
         stores = [log.store_directories[-1] for log in items_of(self._node.log) if log.store_directories]
         return any(not store.startswith("/") for store in stores)
 
+    def _option_faults(self) -> Iterator[UnitFault]:
+        """Yield at most one fault for each setting that an option in ExecStart replaces, or has replaced so far."""
+        contradictions = {override.key: list(self._override_faults(override)) for override in self._unit.overrides}
+        yield from chain.from_iterable(contradictions.values())
+        before = self._start_before_edit
+        if before is None:
+            return
+        for key in _IDENTITY:
+            if not contradictions.get(key):
+                yield from self._changed_option_faults(key, before)
+
+    def _changed_option_faults(self, key: str, before: Invocation) -> Iterator[UnitFault]:
+        """Yield a fault if an edit of an option gives the running server another name, cluster or store.
+
+        The edit is a correction if it leads to what the cluster knows, what the peers pass, or else to nats.config.
+        """
+        former = _option_for(key, before)
+        present = _option_for(key, self._unit)
+        if former == present or (present is None and self._start.is_partial):
+            return  # a wrapper may add the option
+        written = _written_value(self._config, key)
+        value_now = former.value if former else written
+        next_value = present.value if present else written
+        if key == "server_name":
+            is_harmless = self._name_in_meta_group(next_value) in {"", next_value} and bool(next_value)
+        else:
+            peer_options = (_option_for(key, peer.declared) for peer in self._peer_starts)
+            usual_values = {option.value for option in peer_options if option} or {written}
+            is_harmless = next_value in usual_values - {""}
+        if is_harmless or not self._differs(key, value_now, next_value):
+            return
+        problem = f"passes {present.option} {present.value}" if present else f"no longer passes {key}"
+        if former is None:
+            yield UnitFault("ExecStart", f"{problem}, unlike its running server", "remove that option from ExecStart")
+            return
+        argument = f"{former.option} {former.value}"
+        problem = f"{problem} instead of {former.value}" if present else f"no longer passes {argument}"
+        yield UnitFault("ExecStart", problem, f"use {argument} in ExecStart")
+
     def _override_faults(self, override: Override) -> Iterator[UnitFault]:
         """Yield a fault if an option in ExecStart contradicts the nats.config of a cluster member, and no peer has it.
 
         The fault blocks the start only if a reference unit shows that the option is unusual.
         """
         written = _written_value(self._config, override.key)
-        if not self._contradicts(override, written) or self._cluster.size == 1 or self._is_intended(override):
+        contradicts = bool(written) and self._differs(override.key, written, override.value)
+        if not contradicts or self._cluster.size == 1 or self._is_intended(override):
             return
         argument = f"{override.option} {override.value}"
         correction = f"remove {argument} from ExecStart"
         is_unusual = any(override not in reference.overrides for reference in self._reference_units)
+        running = self._start.running if self._node.is_up else None
+        if running is not None and override in running.overrides and not is_unusual:
+            return  # the server works with it, and only the units of the peers could show a mistake
+        if running is not None and override not in running.overrides and not self._start.is_edited:
+            return  # a wrapper does not pass it on
         if not is_unusual:
             correction += ", unless the units of the other nodes have that option too"
         problem = f"passes {argument}, but {override.key} is {written} in nats.config"
         yield UnitFault("ExecStart", problem, correction, blocks_start=is_unusual)
 
-    def _contradicts(self, override: Override, written: str) -> bool:
-        """Tell whether an option in ExecStart has another value than the one ``written`` in nats.config, if any."""
-        values = {written, override.value}
-        if override.key == "jetstream.store_dir":
-            # a relative and an absolute path can lead to the same directory
-            values = {posixpath.normpath(posixpath.join(self._unit.working_directory, path)) for path in values}
-        return bool(written) and len(values) > 1
+    def _differs(self, key: str, value: str, other: str) -> bool:
+        """Tell whether two values of a setting differ. A relative and an absolute path can lead to the same store."""
+        if key != "jetstream.store_dir" or not value or not other:
+            return value != other
+        directory = self._unit.working_directory
+        return len({posixpath.normpath(posixpath.join(directory, path)) for path in (value, other)}) > 1
 
     def _is_intended(self, override: Override) -> bool:
         """Tell whether an option in ExecStart should stay, although it contradicts nats.config.
@@ -329,11 +434,13 @@ class _UnitReview:
         expected = self._name_in_meta_group(variable.value) if variable.key == "server_name" else ""
         correction = f"set Environment={name}={expected}" if expected else f"set {name} with Environment="
         if variable.is_set:
-            # the doctor does not resolve every specifier, such as %H
+            # a bundle can have a value with a specifier, such as %H
             if expected not in {"", variable.value} and "%" not in variable.value:
                 problem = f"sets {name} to {variable.value}, but the cluster knows this server as {expected}"
                 yield UnitFault("Environment", problem, correction)
         elif self._must_set(variable):
+            if variable.is_exported:
+                correction = f"remove `export` before {name}, because systemd ignores such a line"
             yield UnitFault("Environment", f"does not set {name}, which nats.config uses", correction)
 
     def _must_set(self, variable: Variable) -> bool:
@@ -341,7 +448,8 @@ class _UnitReview:
 
         The unit is not always at fault: systemd sets some variables itself, and nats.config may be wrong. If peers
         use the variable too, the unit must set it if one of their units does. If no peer uses it, the unit must set
-        it if the running server has a value for it, or if the node is down and there is no peer to compare with.
+        it if the running server has a value for it or has never needed one, or if the node is down and has no peer to
+        compare with.
         """
         # `is_changed` means that the running server and the unit differ. The unit has no value, so the server has one
         server_has_value = variable.is_changed
@@ -350,7 +458,7 @@ class _UnitReview:
             return False  # the server gets the value in another way
         if peer_variables := self._variables_of_peers(variable.name):
             return any(other.is_set for other in peer_variables)
-        return server_has_value or (self._node.is_down and not self._peer_starts)
+        return server_has_value or variable.is_new or (self._node.is_down and not self._peer_starts)
 
     def _variables_of_peers(self, name: str) -> list[Variable]:
         """Return the variable ``name`` of each peer whose nats.config uses it."""
@@ -369,6 +477,10 @@ class _UnitReview:
         # a server that has joined under a new name keeps it: it has deleted its replicas, and the quorum needs it
         candidates = (declared, self._node.peer_name, self._start.host.partition(".")[0])
         return next((name for name in candidates if name and peer_id(name) in peers), "")
+
+
+def _option_for(key: str, invocation: Invocation) -> Override | None:
+    return next((override for override in reversed(invocation.overrides) if override.key == key), None)
 
 
 def _will_share_store(node: Node, other: Node) -> bool:

@@ -27,7 +27,9 @@ from symphony_doctor.formats.nats.raft_state import RaftStateError
 from symphony_doctor.formats.nats.s2 import S2Error
 from symphony_doctor.formats.position import FormatError
 from symphony_doctor.formats.secrets import find as secret_values
+from symphony_doctor.formats.services import systemd_unit
 from symphony_doctor.formats.services.kubernetes_objects import PodObject, parse_list
+from symphony_doctor.formats.services.systemctl_show import completed, loaded_units
 from symphony_doctor.output.reports.comparison import compare, comparison_json, list_comparison
 from symphony_doctor.sources import load_balancer
 from symphony_doctor.sources.bundle import read_bundle
@@ -108,6 +110,9 @@ def _unit(data: bytes) -> None:
     written(data, "etc/default/symphony")
     written(data, "etc/systemd/system/symphony@a.service")
     units(LocalMachine(folder()))
+    text = data.decode("utf-8", "replace")
+    for loaded in loaded_units(f"Id=symphony.service\nLoadState=loaded\n{text}"):
+        completed(loaded, systemd_unit.parse([text]))
 
 
 def _inventory(data: bytes) -> None:

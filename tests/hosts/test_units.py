@@ -1,5 +1,7 @@
 """Mistakes in a unit, and a server that runs outside of it: the screen leads back to a healthy cluster."""
 
+import re
+
 import pytest
 
 from .clients import writing
@@ -51,6 +53,52 @@ def test_cf016_fault_before_a_restart(lab):
         assert roots(done) == [("CF016", ["node2"])], script
         assert correction in done.out
     assert "Correct the unit first" in " ".join(lab["node1"].doctor("ok-to-stop node2 --ssh").out.split())
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        "$aEnvironmentFile=/etc/absent",
+        "$aGroup=absent",
+        "$aExecStartPre=/usr/bin/absent",
+        "/ExecStart/p",
+        "s,Directory=.*,Directory=%h,",
+        "1i[Unit]\\nRequires=absent.service",
+    ],
+)
+def test_the_gate_refuses_a_unit_that_systemd_cannot_start(lab, script):
+    edit_unit(lab, script)
+    assert "Correct the unit first" in " ".join(lab["node1"].doctor("ok-to-stop node2 --ssh admin --sudo").out.split())
+
+
+def test_a_forgotten_reload_counts_if_it_matters(lab):
+    node2 = lab["node2"]
+    edit_unit(lab, "s/ -c / --name nod2 -c /")
+    node2.sh(f"cp /original {UNIT}")
+    assert node2.doctor("restart node2 --ssh --yes").status != 0
+    assert "nod2" not in node2.sh("pgrep -a symphony").out
+    node2.sh(re.search(r"sudo systemctl daemon-reload", node2.doctor("run --ssh").out)[0])
+    node2.sh(f"echo Nice=1 >> {UNIT}")
+    assert roots(node2.doctor(DIAGNOSIS)) == []
+    node2.sh(f"echo Group=absent >> {UNIT}")
+    assert roots(node2.doctor(DIAGNOSIS)) == [("CF016", ["node2"])]
+
+
+def test_a_unit_that_depends_on_the_node_runs_again_after_its_stop(lab):
+    edit_unit(lab, "")
+    node2 = lab["node2"]
+    node2.write("/etc/systemd/system/user.service", "[Unit]\nPartOf=symphony.service\n[Service]\nExecStart=sleep 999")
+    node2.sh("systemctl start user")
+    with lab.following():
+        assert "user.service" in lab["node1"].sh("symphony-doctor restart node2 --ssh --yes --run true 2>&1").out
+    node2.sh("systemctl is-active user; systemctl stop user")
+
+
+def test_a_node_starts_although_failures_have_used_up_its_start_limit(lab):
+    edit_unit(lab, "1i[Unit]\\nStartLimitIntervalSec=600\\nStartLimitBurst=2\n$aExecStartPre=test ! -e /broken")
+    lab["node2"].sh("touch /broken; for _ in 1 2 3; do systemctl restart symphony || :; done; rm /broken")
+    assert "systemctl reset-failed symphony" in lab["node1"].doctor("run --ssh -v").out
+    repair(lab)
 
 
 def test_a_node_is_started_only_after_its_unit_is_correct(lab):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import random
 import shlex
 from dataclasses import dataclass
@@ -123,6 +124,8 @@ class DrawnHost:
         self._write(f"{folder}/cgroup", f"0::/system.slice/{unit}.service\n" if self._has_cgroups else "0::/\n")
         self._at(f"{folder}/cwd").symlink_to(working)
         self._link(f"{folder}/root", "/")
+        if os.geteuid() == 0:
+            os.chown(self._at(folder), 990, 990)
 
     def _link(self, path: str, target: str) -> None:
         self._at(path).parent.mkdir(parents=True, exist_ok=True)

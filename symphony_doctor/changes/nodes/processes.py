@@ -36,9 +36,9 @@ _OWN_FILE_SIZE: Final = (
 
 _JOURNAL: Final = (
     'count=$1; show() { journalctl -q --no-pager -o cat -n "$count" "$@" 2>/dev/null | tail -n "$count" | grep .; }; '
-    'show "_SYSTEMD_INVOCATION_ID=$2" || show -u "$3" || :'
+    '{ [ -n "$2" ] && show "_SYSTEMD_INVOCATION_ID=$2"; } || show "UNIT=$3" || :'
 )
-"""Prints the last lines of one run of a unit. If the id of that run is gone, they are those of the unit."""
+"""Prints the last lines of one run of a unit. Without that run, they are systemd's own lines about the unit."""
 
 
 class ServerResources(Struct, frozen=True):
@@ -51,6 +51,8 @@ class ServerResources(Struct, frozen=True):
     log_file: str = ""
     outside_process: int | None = None
     """the PID of a server that was started by hand in place of its systemd unit"""
+    dependent_units: tuple[str, ...] = ()
+    """the active units that systemd stops with that of the server"""
 
     @classmethod
     def of(cls, shell: NodeShell, config: NatsConfig | None, store: str) -> ServerResources:
@@ -149,12 +151,15 @@ class Launch(Struct, frozen=True):
     shell: NodeShell
     log_file: str
     log_size: int | None
+    former_invocation: str = ""
+    """systemd's id of the unit's run before this start"""
 
     @classmethod
     async def before_start(cls, shell: NodeShell, resources: ServerResources) -> Launch:
         """Note where the lines of the next process will begin."""
         log_file = "" if is_container(shell) else resources.log_file
-        return cls(shell, log_file, await _own_file_size(shell, log_file))
+        unit = await unit_state(shell)
+        return cls(shell, log_file, await _own_file_size(shell, log_file), unit.get("InvocationID", ""))
 
     async def has_exited(self) -> bool:
         """Tell whether the process is known to have ended: by systemd, or because it wrote and closed its log file."""
@@ -176,7 +181,9 @@ class Launch(Struct, frozen=True):
                 script = f'tail -c +{self.log_size + 1} -- "$1" 2>/dev/null | tail -n {_LAST_LINES}'
                 output += await self.shell.run(script, self.log_file, what="read its log", seconds=_LOG_SECONDS)
             if unit := await unit_state(self.shell):
-                arguments = (str(_LAST_LINES), unit.get("InvocationID", ""), unit.get("Id", ""))
+                invocation = unit.get("InvocationID", "")
+                new_invocation = "" if invocation == self.former_invocation else invocation
+                arguments = (str(_LAST_LINES), new_invocation, unit.get("Id", ""))
                 output += await self.shell.run(_JOURNAL, *arguments, what="read its journal", seconds=_LOG_SECONDS)
         return output.decode("utf-8", "replace")
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import shlex
+from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
 
@@ -21,8 +23,19 @@ async def control(shell: NodeShell, action: str) -> None:
     # an unknown pod has no commands; one with an unsafe name gets only a shell comment, which would seem to succeed
     if not commands or commands[0].startswith("#"):
         raise NodeFailed(printable(f"{shell.name}: cannot {action} its pod. Check the permission to list pods"))
+    if action in {"start", "restart"} and shell.service_program == "systemctl":
+        # earlier failures may have used up the unit's start limit, and then even a restart would only stop it. This
+        # fails for a unit that is not loaded, and where sudo allows only start and stop
+        with suppress(NodeFailed):
+            await shell.manager.run(shell.service_command("reset-failed"), what="reset its start limit")
     for command in commands:
         await shell.manager.run(command, what=f"{action} the service", seconds=CONTROL_SECONDS)
+
+
+async def start_units(shell: NodeShell, units: Sequence[str]) -> None:
+    """Start other units of a node's host. Do not wait: they may need the other nodes too. Raises ``NodeFailed``."""
+    command = shell.service_command(f"start --no-block {shlex.join(units)}")
+    await shell.manager.run(command, what=f"start {', '.join(units)}", seconds=CONTROL_SECONDS)
 
 
 async def stop(shell: NodeShell, resources: ServerResources) -> str:

@@ -35,6 +35,8 @@ class Launches:
         """the nodes whose server has outlived a stop"""
         self.stopped: dict[str, StoppedNode] = {}
         """the nodes that were up when the command stopped them"""
+        self.stopped_units: dict[str, tuple[str, ...]] = {}
+        """the other units that systemd has stopped together with a node"""
         self.failed: set[str | None] = set()
         """the nodes whose last start has failed before they were up"""
 

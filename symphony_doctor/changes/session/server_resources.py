@@ -10,7 +10,7 @@ from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.configuration import NatsConfig
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.lookup import hangs
-from symphony_doctor.model.units import found_unit, outside_process
+from symphony_doctor.model.units import dependent_units, found_unit, outside_process
 from symphony_doctor.sources.remote.host import split_location
 
 
@@ -50,6 +50,8 @@ def server_resources_in(cluster: Cluster, shell: NodeShell) -> ServerResources:
     if _is_stopped_through_systemd(shell, node):
         # systemd cannot stop a server that somebody started by hand, so such a server is recognised by its PID
         resources = replace(resources, outside_process=outside_process(node))
+    if shell.service_program == "systemctl":
+        resources = replace(resources, dependent_units=dependent_units(node))
     if _may_others_use_ports(node):
         return replace(resources, ports=frozenset())
     return resources

@@ -614,6 +614,9 @@ class ConfirmedChange:
         launches.starting.pop(node.place.place, None)
         launches.failed.discard(node.place.place)
         launches.unstopped.discard(node.place.place)
+        if units := resources.dependent_units:
+            launches.stopped_units[node.place.place] = units
+            self.session.dialogue.warn(f"{node.name}: systemd also stops {', '.join(units)}")
         if why_not_ended := await services.stop(node, resources):
             launches.unstopped.add(node.place.place)
             text = f"`{node.service_command('stop')}` does not stop it, and {why_not_ended}"
@@ -655,6 +658,11 @@ class ConfirmedChange:
                 raise NodeFailed(f"{error}{last_lines}") from None
             launches.failed.discard(directory)
             launches.starting[directory] = launch
+        if units := launches.stopped_units.pop(directory, ()):
+            try:
+                await services.start_units(node, units)
+            except NodeFailed as error:
+                self.session.dialogue.warn(str(error))
 
     def leave_stopped(self, node: NodeShell) -> None:
         """Note that a node which this change has stopped must stay down, even after a failure of the plan."""

@@ -17,13 +17,15 @@ MAX_BYTES: Final = 8 * 1024 * 1024
 CUT_OFF: Final = b"{cut off}"
 """The line that follows the output of a journalctl that was stopped."""
 
+ONLY_USED_FIELDS: Final = "--output-fields=MESSAGE,SYSLOG_IDENTIFIER,_HOSTNAME,_PID"
+"""Shortens the output to a fraction. Before systemd 236, journalctl prints nothing, and is asked again without it."""
+
 _COMMON: Final = (
     # the newest come first: whichever limit ends the output, only old entries are missing
     "--reverse",
     f"--since=-{DAYS}d",
     "--all",  # otherwise a message of more than 4 KiB is null
     "--output=json",
-    "--output-fields=MESSAGE,SYSLOG_IDENTIFIER,_HOSTNAME,_PID",
     "--no-pager",
     "--quiet",
 )
@@ -43,7 +45,7 @@ class JournaldQuery(msgspec.Struct, frozen=True):
 
     @property
     def options(self) -> tuple[str, ...]:
-        """The arguments of journalctl, without the unit."""
+        """The arguments of journalctl, without the unit and ``ONLY_USED_FIELDS``."""
         return (*_COMMON, f"--lines={self.most_entries}", *self.filters)
 
     def is_filled_by(self, output: bytes) -> bool:

@@ -16,11 +16,6 @@ _MAX_LINE_CHARACTERS: Final = 16 * 1024
 _PAIR: Final = lazy_pattern(r"\s*([A-Za-z_][A-Za-z0-9_.]*):\s+(.*)", re.DOTALL)
 
 
-def variables_of(text: str) -> dict[str, str]:
-    """Return the variables that a text sets; lines that set none are passed over, and ``${NAME}`` stays as it is."""
-    return {name: value for name, value, _ in _bindings(text) if value is not None}
-
-
 def templates_of(text: str) -> dict[str, str]:
     """Return the variables that an environment file of Compose sets, each as a template for ``interpolate``.
 

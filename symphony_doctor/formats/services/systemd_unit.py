@@ -1,4 +1,4 @@
-"""Parser of systemd unit files and drop-ins: assignments, specifiers and command lines."""
+"""The settings of a systemd unit: its files, its command lines and its environment files."""
 
 from __future__ import annotations
 
@@ -21,7 +21,22 @@ def split(text: str) -> list[str]:
 _PREFIXES = "@-:+!|"
 """The special prefixes of the executable in ExecStart."""
 
-_SPECIFIER = lazy_pattern(r"%(.)")
+ANSWER_SECONDS = 3
+"""The time for systemctl or getent. The rest of a node is read after them, and needs time too."""
+
+CREATED_BELOW = {
+    "StateDirectory": "/var/lib", "ConfigurationDirectory": "/etc", "RuntimeDirectory": "/run",
+    "LogsDirectory": "/var/log", "CacheDirectory": "/var/cache",
+}  # fmt: skip
+"""The settings with directories that systemd creates before a start, each with their base."""
+
+_VARIABLE = lazy_pattern(r"\$\{(\w+)\}|\$(\w+)")
+_QUOTED = r"""'[^']*'|"(?:\\.|[^"\\])*\""""
+_VARIABLE_LINE = lazy_pattern(
+    rf"(?ms)^[ \t]*(?P<name>[A-Za-z_]\w*)[ \t]*=[ \t]*(?P<quoted>{_QUOTED})?(?P<rest>(?:\\.|[^\\\n])*)"
+)
+_ESCAPE_IN_QUOTES = lazy_pattern(r'\\(?:\n|([\\"`$]))')
+_ESCAPE = lazy_pattern(r"\\(?:\n|(.))")
 _SHELL = lazy_pattern(r"(?:\S*/)?(?:ba|da)?sh -[a-z]*c")
 _COMMAND_END = lazy_pattern(r"&&|;(?=\s*\S)")
 _LAUNCHER = lazy_pattern(r"exec|(?:.*/)?env")
@@ -29,8 +44,8 @@ _ASSIGNMENT = lazy_pattern(r"\w+=")
 _SERVICE_IN_CGROUP = lazy_pattern(r"/(\w[\w:.@\\-]*)\.service(?=/|$)")
 
 
-class UnitFile(Struct, frozen=True):
-    """The values of each key in [Service]. An empty assignment resets the key, as in systemd."""
+class UnitSettings(Struct, frozen=True):
+    """The values of each directive of a unit, and of the properties that systemd reports, such as ``LoadState``."""
 
     settings: Mapping[str, tuple[str, ...]]
 
@@ -46,9 +61,17 @@ class UnitFile(Struct, frozen=True):
             words += split(value)
         return words
 
+    def is_on(self, key: str) -> bool:
+        """Tell whether a boolean is true."""
+        return self.last(key).lower() in {"yes", "true", "on", "1"}
 
-def parse(texts: Iterable[str]) -> UnitFile:
-    """Return the settings in [Service] of a unit file and its drop-ins, which come after it in ``texts``.
+    def created_directories(self, key: str) -> list[str]:
+        """Return the paths for a key of ``CREATED_BELOW``. A value is NAME or NAME:SYMLINK."""
+        return [f"{CREATED_BELOW[key]}/{value.partition(':')[0]}" for value in self.words(key)]
+
+
+def parse(texts: Iterable[str]) -> UnitSettings:
+    """Return the settings of a unit file and its drop-ins, which come after it in ``texts``.
 
     As in systemd, each assignment adds a value, an empty one resets the key, and an invalid line is ignored.
     """
@@ -60,14 +83,14 @@ def parse(texts: Iterable[str]) -> UnitFile:
                 section = line.strip("[]")
                 continue
             key, equals, value = line.partition("=")
-            if section != "Service" or not equals:
+            if section not in {"Unit", "Service"} or not equals:
                 continue
             values = settings.setdefault(key.strip(), [])
             if value.strip():
                 values.append(value.strip())
             else:
                 values.clear()
-    return UnitFile({key: tuple(values) for key, values in settings.items()})
+    return UnitSettings({key: tuple(values) for key, values in settings.items()})
 
 
 def _lines(text: str) -> Iterable[str]:
@@ -95,7 +118,7 @@ def command_of(line: str) -> list[str]:
     words = split(line)
     words[:1] = [word.lstrip(_PREFIXES) for word in words[:1]]
     if _SHELL.fullmatch(" ".join(words[:2])) and words[2:]:
-        words = split(_COMMAND_END.split(words[2])[-1])
+        words = split(_COMMAND_END.split(" ".join(words[2:]))[-1])
     while words and (_LAUNCHER.fullmatch(words[0]) or _ASSIGNMENT.match(words[0])):
         words = words[1:]
     return words
@@ -110,6 +133,25 @@ def unit_in_cgroup(lines: Iterable[str]) -> str:
     return ""
 
 
-def replace_specifiers(text: str, specifiers: Mapping[str, str]) -> str:
-    """Replace specifiers such as ``%i``; one that is not known stays as it is."""
-    return _SPECIFIER.sub(lambda match: specifiers.get(match[1], match[0]), text)
+def variables_in(line: str) -> set[str]:
+    """Return the names of the variables that a command line uses."""
+    return {braced or bare for braced, bare in _VARIABLE.findall(line)}
+
+
+def expand_variables(words: Iterable[str], variables: Mapping[str, str]) -> list[str]:
+    """Replace the variables in a command. An unknown one is empty. The value of ``$NAME`` is split into words."""
+    command = []
+    for word in words:
+        expanded = _VARIABLE.sub(lambda match: variables.get(match[1] or match[2], ""), word)
+        command += split(expanded) if word.startswith("$") and "{" not in word else [expanded]
+    return command
+
+
+def environment_in(text: str) -> dict[str, str]:
+    """Return the variables of an ``EnvironmentFile``. Unlike a shell, systemd ignores ``export NAME=value``."""
+    variables = {}
+    for match in _VARIABLE_LINE.finditer(text):
+        quoted = match["quoted"] or ""
+        start = _ESCAPE_IN_QUOTES.sub(r"\1", quoted[1:-1]) if quoted.startswith('"') else quoted[1:-1]
+        variables[match["name"]] = start + _ESCAPE.sub(r"\1", match["rest"].strip())
+    return variables

@@ -1,40 +1,26 @@
-"""The systemd units that start Symphony, and the directories that they and their drop-ins name."""
+"""The systemd units that start Symphony, as systemd has loaded them, and the directories that they name."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+import posixpath
+from collections.abc import Collection, Iterator, Mapping
+from fnmatch import fnmatchcase
+from itertools import filterfalse
 from pathlib import Path, PurePosixPath
+from typing import Final
 
 from msgspec import Struct
 from msgspec.structs import replace
 
-from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.formats.services.command_line import config_option, program_of
-from symphony_doctor.formats.services.interpolation import variables_of
-from symphony_doctor.formats.services.systemd_unit import UnitFile, command_of, parse, replace_specifiers, split
+from symphony_doctor.formats.services.systemctl_show import PROPERTIES, STOPS_SPREAD_TO, completed, loaded_units
+from symphony_doctor.formats.services.systemd_unit import UnitSettings, command_of, environment_in, expand_variables
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.sources.discovery.search import SYMPHONY, directories_in
-from symphony_doctor.sources.files.reading import text_of
+from symphony_doctor.sources.discovery.unit_files import UnitFiles
 from symphony_doctor.sources.host.machine import Machine
 
-FOLDERS = (
-    "/etc/systemd/system",
-    "/run/systemd/system",
-    "/usr/local/lib/systemd/system",
-    "/usr/lib/systemd/system",
-    "/lib/systemd/system",
-)
-"""The unit directories. A file in an earlier one hides a file with the same name in a later one."""
-
-_TRUE = frozenset({"yes", "true", "on", "1"})
-_MAX_FILE_BYTES = 256 * 1024
-_MAX_ENTRIES = 20_000
-_SERVICE = lazy_pattern(r"\w[^@]*(?:@(?P<instance>[^@]*))?\.service")
-_USER_ID = lazy_pattern(r"[0-9]{1,10}")
-_VARIABLE = lazy_pattern(r"\$(?:\{(\w+)\}|(\w+))")
-_NOT_PLAIN = (
-    "RootDirectory", "RootImage", "BindPaths", "BindReadOnlyPaths", "DynamicUser", "PAMName", "PassEnvironment",
-)  # fmt: skip
+_MAX_ENTRIES: Final = 1000
 
 
 class SymphonyUnit(Struct, frozen=True):
@@ -46,299 +32,169 @@ class SymphonyUnit(Struct, frozen=True):
     path: Path
     name: str
     instance: str | None
+    settings: UnitSettings
     directories: tuple[tuple[str, str], ...]
     environment: Mapping[str, str]
-    working_directory: str = ""
-    program: str = ""
-    """the name of the program, without its directory"""
-    user: int | None = None
-    """the user that ``User`` names; ``None`` without that setting, or if /etc/passwd lacks the name"""
-    has_other_rights: bool = False
-    """it may use files of other owners, because it has capabilities or because systemd changes the owners"""
-    may_use_common_directory: bool = False
-    """its program may have the directory built in"""
-    is_job: bool = False
-    """it runs once and ends, as a backup does"""
-    is_enabled: bool = False
-    is_masked: bool = False
-    files: tuple[Path, ...] = ()
+    files: tuple[Path, ...]
     """the unit file, its drop-ins and its environment files"""
-    command: tuple[str, ...] = ()
-    user_name: str = ""
-    needs_working_directory: bool = False
-    """it fails without that directory, and does not create it"""
-    is_plain: bool = False
-    """systemd runs ``command`` itself, with the paths and the users of the host and only the variables of the unit"""
+    working_directory: str
+    program: str
+    """the name of the program, without its directory"""
+    user: int | None
+    """the user that ``User`` names; ``None`` without that setting, or if the host does not know the name"""
+    has_other_rights: bool
+    """it may use files of other owners, because it has capabilities or because systemd changes the owners"""
+    may_use_common_directory: bool
+    """its program may have the directory built in"""
+    is_enabled: bool = False
+    pending: SymphonyUnit | None = None
+    """the unit as its files define it, if systemd has not loaded them since their last change"""
+
+    @property
+    def is_job(self) -> bool:
+        """Tell whether the unit runs once and ends, as a backup does."""
+        return self.settings.last("Type") == "oneshot" and not self.settings.is_on("RemainAfterExit")
+
+    @property
+    def is_masked(self) -> bool:
+        """Tell whether the unit file is empty, or a link to /dev/null."""
+        return self.settings.last("LoadState") == "masked"
+
+
+def show(machine: Machine, names: Collection[str]) -> list[UnitSettings]:
+    """Return some units as systemd has loaded them; none if no systemd responds."""
+    if not machine.files.exists(machine.at("/run/systemd/private")) or not names:
+        return []
+    properties = ",".join(PROPERTIES)
+    return loaded_units(machine.output_of("systemctl", "show", f"--property={properties}", "--", *sorted(names)))
 
 
 def units(machine: Machine) -> tuple[SymphonyUnit, ...]:
     """Return the systemd units of Symphony, those of a template once for each instance."""
-    directories = _UnitDirectories(machine)
+    unit_files = UnitFiles(machine)
     running = {f"{process.unit}.service" for process in machine.processes() if process.unit}
-    symphony_units = []
-    for name, aliases in directories.services(running).items():
-        unit = _read_if_symphony(machine, directories, name, aliases, runs_server=name in running)
-        if unit is not None:
-            symphony_units.append(unit)
-    return tuple(symphony_units)
+    candidates = unit_files.candidates(running)
+    loaded = show(machine, candidates)
+
+    found: dict[str, SymphonyUnit] = {}
+    for settings in loaded or map(unit_files.read, candidates):
+        name = settings.last("Id")
+        names = (name, *settings.words("Names"))
+        if settings.last("LoadState") == "not-found":
+            # a server can outlive the file of its unit
+            is_symphony = bool(loaded) and name in running
+        else:
+            # if a server runs in a service that only mentions Symphony, its program is a wrapper
+            runs_wrapper = name in running and unit_files.mention_symphony(name)
+            is_symphony = runs_wrapper or any(map(SYMPHONY.search, names)) or _starts_symphony(machine, settings)
+        if not is_symphony or settings.is_on("Transient"):
+            continue  # a unit of systemd-run has nothing to start once it has stopped
+        unit = _loaded_unit(machine, settings, unit_files) if loaded else _symphony_unit(machine, settings)
+        found[name] = replace(unit, is_enabled=not unit_files.enabled.isdisjoint(names))
+    return tuple(found[name] for name in sorted(found))
 
 
-def _read_if_symphony(
-    machine: Machine, directories: _UnitDirectories, name: str, aliases: list[str], *, runs_server: bool
-) -> SymphonyUnit | None:
-    """Read the service ``name``; ``None`` if it has no unit file, or is not Symphony's.
-
-    A service is Symphony's if its name, an alias or its program says so. A service whose files only mention Symphony
-    counts while a server runs in it, because its program is then a wrapper that starts Symphony.
-    """
-    file = directories.file_of(name)
-    if file is None:
-        return None
-    # SYMPHONY is a pattern for the product's name
-    has_symphony_name = any(map(SYMPHONY.search, (name, *aliases)))
-    files = (file, *directories.drop_ins(name, aliases))
-    texts = [_text(machine, path) for path in files]
-    if not has_symphony_name and not any(map(SYMPHONY.search, texts)):
-        return None  # skip the parsing, which would be slow for the hundreds of units of a machine
-    settings = parse(texts)
-    is_symphony = has_symphony_name or runs_server or _starts_symphony(machine, settings)
-    if not is_symphony:
-        return None
-    is_enabled = not directories.enabled.isdisjoint((name, *aliases))
-    is_masked = not texts[0]  # the unit file is empty, or a link to /dev/null
-    return replace(_symphony_unit(machine, settings, files, name), is_enabled=is_enabled, is_masked=is_masked)
+def dependent_units(machine: Machine, unit: SymphonyUnit) -> tuple[str, ...]:
+    """Return the active units that systemd stops together with a unit, also through each other."""
+    asked = {unit.settings.last("Id")}
+    active: list[str] = []
+    reached = [unit.settings]
+    while reached:
+        names: set[str] = set()
+        for settings in reached:
+            names.update(*map(settings.words, STOPS_SPREAD_TO))
+        reached = [settings for settings in show(machine, names - asked) if settings.last("ActiveState") == "active"]
+        asked |= names
+        active += (settings.last("Id") for settings in reached)
+    return tuple(active)
 
 
-class _UnitDirectories:
-    """The entries of the unit directories of a machine."""
-
-    def __init__(self, machine: Machine) -> None:
-        """List the unit directories. Of several files with one name, that in the earliest directory counts."""
-        self._machine = machine
-        self._entries = {folder: frozenset(_names(machine, folder)) for folder in map(machine.at, FOLDERS)}
-        self._candidates: set[str] = set()
-        self._files: dict[str, Path] = {}
-        for folder, names in self._entries.items():
-            self._candidates.update(name.removesuffix(".d") for name in machine.unit_candidates(folder))
-            for name in names:
-                self._files.setdefault(name, folder / name)
-        self.enabled = _enabled_services(machine, self._entries)
-
-    def services(self, running: Iterable[str]) -> dict[str, list[str]]:
-        """Return the services that may be Symphony's, each with its aliases. A template counts by its instances."""
-        # a service can be known from its file, its drop-in directory NAME.service.d, an enabling link or a process
-        names = {*(entry.removesuffix(".d") for entry in self._files), *self.enabled, *running}
-        aliases_by_service: dict[str, list[str]] = {}
-        for name in sorted(names):
-            match = _SERVICE.fullmatch(name)
-            if match is None or match["instance"] == "":
-                continue  # not a service, or a template without an instance
-            # besides its name, the file of the service or of its template can make it a candidate
-            mentions_symphony = SYMPHONY.search(name) or not self._candidates.isdisjoint((name, _template_of(name)))
-            if mentions_symphony:
-                canonical_name = self._canonical_name(name)
-                aliases = aliases_by_service.setdefault(canonical_name, [])
-                if name != canonical_name:
-                    aliases.append(name)
-        return aliases_by_service
-
-    def file_of(self, name: str) -> Path | None:
-        """Return the file of a service, or that of its template."""
-        return self._files.get(name) or self._files.get(_template_of(name))
-
-    def drop_ins(self, name: str, aliases: Iterable[str]) -> list[Path]:
-        """Return the drop-ins of a service, sorted by file name across all folders."""
-        paths_by_name: dict[str, Path] = {}
-        for unit in filter(None, (name, *aliases, _template_of(name))):
-            for folder, entries in self._entries.items():
-                if f"{unit}.d" not in entries:
-                    continue
-                drop_in_folder = folder / f"{unit}.d"
-                for file in _names(self._machine, drop_in_folder):
-                    if file.endswith(".conf"):
-                        paths_by_name.setdefault(file, drop_in_folder / file)
-        return [paths_by_name[file] for file in sorted(paths_by_name)]
-
-    def _canonical_name(self, name: str) -> str:
-        """Return the service that an alias links to. journald and the cgroups know only that name."""
-        file = self._files.get(name)
-        entry = self._machine.files.entry(file) if file is not None else None
-        target = PurePosixPath(entry.target).name if entry is not None else ""
-        return target if target in self._files and not target.endswith("@.service") else name
+def _loaded_unit(machine: Machine, loaded: UnitSettings, unit_files: UnitFiles) -> SymphonyUnit:
+    """Describe a unit as systemd has loaded it, and also as its files define it if they have changed since."""
+    loaded_paths = _unit_paths(loaded)
+    written = unit_files.read(loaded.last("Id"), loaded_paths)
+    unit = _symphony_unit(machine, completed(loaded, written))
+    # systemd 252 does not notice a file in a directory that was created after it has loaded the unit
+    has_new_file = any(path.startswith("/etc/") and path not in loaded_paths for path in _unit_paths(written))
+    is_outdated = loaded.is_on("NeedDaemonReload") or has_new_file
+    return replace(unit, pending=_symphony_unit(machine, written)) if is_outdated else unit
 
 
-def _template_of(name: str) -> str:
-    """Return the template of an instance; empty for another service."""
-    prefix, at_sign, _ = name.partition("@")
-    return f"{prefix}@.service" if at_sign else ""
+def _unit_paths(settings: UnitSettings) -> list[str]:
+    """Return the paths of a unit's file and its drop-ins. Without a file, it is the path where one belongs."""
+    unit_file = settings.last("FragmentPath") or f"/etc/systemd/system/{settings.last('Id')}"
+    return [unit_file, *settings.words("DropInPaths")]
 
 
-def _program(unit: UnitFile) -> str:
-    commands = unit.settings.get("ExecStart", ())
+def _program(settings: UnitSettings) -> str:
+    commands = settings.settings.get("ExecStart", ())
     return PurePosixPath(program_of(command_of(commands[0]))).name if commands else ""
 
 
-def _starts_symphony(machine: Machine, unit: UnitFile) -> bool:
+def _starts_symphony(machine: Machine, settings: UnitSettings) -> bool:
     """Tell whether the program of a unit is Symphony, or probably was before it went missing."""
-    return SYMPHONY.search(_program(unit)) is not None or _has_lost_program(machine, unit)
-
-
-def _has_lost_program(machine: Machine, unit: UnitFile) -> bool:
-    """Tell whether a unit looks like that of a node, except that its program is missing."""
-    command = command_of(unit.last("ExecStart"))
+    if SYMPHONY.search(_program(settings)):
+        return True
+    command = command_of(settings.last("ExecStart"))
     if not command:
-        return SYMPHONY.search(unit.last("WorkingDirectory")) is not None
+        return SYMPHONY.search(settings.last("WorkingDirectory")) is not None
     return config_option(command).endswith("nats.config") and not machine.files.exists(machine.at(command[0]))
 
 
-def _enabled_services(machine: Machine, entries: Mapping[Path, Iterable[str]]) -> set[str]:
-    """Return the services in .wants and .requires directories. Instances of templates appear only there."""
-    services: set[str] = set()
-    for folder, names in entries.items():
-        for name in names:
-            if name.endswith((".wants", ".requires")):
-                services.update(unit for unit in _names(machine, folder / name) if unit.endswith(".service"))
-    return services
-
-
-def _symphony_unit(machine: Machine, unit: UnitFile, files: tuple[Path, ...], name: str) -> SymphonyUnit:
-    """Describe the service ``name`` from its settings, with systemd's specifiers such as ``%i`` expanded.
-
-    ``files`` are the unit file and its drop-ins, from which ``unit`` was parsed. In the result, ``is_plain`` means
-    that systemd runs ``command`` as it stands. ``is_job`` marks a unit that runs once and ends.
-    ``may_use_common_directory`` means that its program may have the directory built in.
-    """
-    stem = name.removesuffix(".service")
+def _symphony_unit(machine: Machine, settings: UnitSettings) -> SymphonyUnit:
+    name = settings.last("Id").removesuffix(".service")
     # in symphony@node1.service, the instance is node1
-    instance = stem.partition("@")[2] or None
-    home = _home(machine, unit.last("User") or "root")
-    specifiers = _specifiers(name, home)
+    instance = name.partition("@")[2] or None
+    account = machine.account("passwd", settings.last("User") or "root")
+    # a leading dash marks a path as optional
+    working_directory = settings.last("WorkingDirectory").removeprefix("-")
+    if working_directory == "~":
+        working_directory = account.home if account else ""
 
-    def expand(text: str) -> str:
-        return replace_specifiers(text, specifiers)
+    environment_files: list[str] = []
+    for pattern in settings.settings.get("EnvironmentFile", ()):
+        environment_files += matching_files(machine, pattern.removeprefix("-"))
+    assignments = (word.partition("=") for word in settings.words("Environment"))
+    variables = {variable: value for variable, equals, value in assignments if equals}
+    for file in environment_files:
+        variables |= environment_in(machine.text(file))
 
-    working_directory = _working_directory(unit, home, expand)
-    # a leading dash marks a file as optional
-    environment_files = [machine.at(expand(file).lstrip("-")) for file in unit.words("EnvironmentFile")]
-    variables = _environment(machine, unit, expand)
-    program = _program(unit)
-    user = expand(unit.last("User"))
-
-    command = _plain_command(unit, variables, expand)
+    program = _program(settings)
+    arguments = command_of(settings.last("ExecStart"))[1:]
+    may_name_path = any("/" in argument or "$" in argument for argument in arguments)
+    starts_bare_symphony = program == "symphony" and instance is None and not may_name_path
+    capabilities = settings.last("AmbientCapabilities").lower()
+    files = tuple(map(machine.at, (*_unit_paths(settings), *filterfalse(machine.is_absent, environment_files))))
     return SymphonyUnit(
         path=files[0],
-        name=stem,
+        name=name,
         instance=instance,
-        directories=tuple(_candidate_directories(unit, working_directory, variables, expand)),
+        settings=settings,
+        directories=tuple(_candidate_directories(settings, working_directory or None, variables)),
         environment=variables,
-        working_directory=working_directory or "",
+        files=files,
+        working_directory=working_directory,
         program=program,
-        user=_user_id(machine, user),
-        has_other_rights=_has_other_rights(unit),
-        may_use_common_directory=stem == "symphony" or _starts_bare_symphony(unit, program, instance),
-        is_job=_runs_once(unit),
-        files=(*files, *environment_files),
-        command=command or (),
-        user_name=user,
-        needs_working_directory=_needs_working_directory(unit),
-        is_plain=command is not None and not _has_unknown_specifier(*command, working_directory, *environment_files),
+        user=account.number if account and settings.last("User") else None,
+        has_other_rights=settings.is_on("DynamicUser") or "cap_dac_override" in capabilities or "~" in capabilities,
+        may_use_common_directory=name == "symphony" or starts_bare_symphony,
     )
 
 
-def _working_directory(unit: UnitFile, home: str | None, expand: Callable[[str], str]) -> str | None:
-    """Return the ``WorkingDirectory`` of a unit; ``None`` if it sets none.
-
-    A leading dash only marks the directory as optional, and ``~`` stands for the ``home`` of the unit's user.
-    """
-    directory = expand(unit.last("WorkingDirectory").lstrip("-")) or None
-    return home if directory == "~" else directory
-
-
-def _starts_bare_symphony(unit: UnitFile, program: str, instance: str | None) -> bool:
-    """Tell whether a unit starts Symphony without an instance, a path or a variable that could select a directory."""
-    arguments = command_of(unit.last("ExecStart"))[1:]
-    may_name_path = any("/" in argument or "$" in argument for argument in arguments)
-    return program == "symphony" and instance is None and not may_name_path
-
-
-def _runs_once(unit: UnitFile) -> bool:
-    return unit.last("Type") == "oneshot" and unit.last("RemainAfterExit").lower() not in _TRUE
-
-
-def _needs_working_directory(unit: UnitFile) -> bool:
-    """Tell whether the WorkingDirectory must exist: no leading dash makes it optional, and systemd cannot create it."""
-    creates_directory = bool(unit.last("StateDirectory") or unit.last("RuntimeDirectory"))
-    return unit.last("WorkingDirectory").startswith("/") and not creates_directory
-
-
-def _has_unknown_specifier(*expanded_values: str | Path | None) -> bool:
-    """Tell whether any value still contains a ``%`` after the known specifiers were expanded."""
-    return any("%" in str(value) for value in expanded_values)
-
-
-def _specifiers(name: str, home: str | None) -> dict[str, str]:
-    """Return the values of systemd's specifiers for a service, by their letter. ``home`` is that of its user."""
-    stem = name.removesuffix(".service")
-    prefix, _, instance = stem.partition("@")
-    specifiers = {
-        "i": instance, "I": instance, "p": prefix, "n": name, "N": stem,
-        "S": "/var/lib", "E": "/etc", "t": "/run", "%": "%",
-    }  # fmt: skip
-    if home is not None:
-        specifiers["h"] = home
-    return specifiers
-
-
-def _plain_command(
-    unit: UnitFile, variables: Mapping[str, str], expand_specifiers: Callable[[str], str]
-) -> tuple[str, ...] | None:
-    """Return the command in ExecStart with its variables replaced; ``None`` if the unit alone does not decide it."""
-    line = expand_specifiers(unit.last("ExecStart"))
-    if _depends_on_more_than_unit(unit, line, variables):
-        return None
-    command: list[str] = []
-    for argument in split(line):
-        expanded = _expand_variables(argument, variables)
-        # systemd splits the value of $NAME, but not that of ${NAME}
-        if argument.startswith("$") and "{" not in argument:
-            command += split(expanded)
-        else:
-            command.append(expanded)
-    return tuple(command)
-
-
-def _depends_on_more_than_unit(unit: UnitFile, line: str, variables: Mapping[str, str]) -> bool:
-    """Tell whether the process may start with other arguments or files than the ExecStart ``line`` shows."""
-    has_unknown_variable = any((braced or bare) not in variables for braced, bare in _VARIABLE.findall(line))
-    # ExecStartPre may generate a file in /run anew for each start
-    is_generated = bool(unit.last("ExecStartPre")) and "/run/" in " ".join((line, *unit.words("EnvironmentFile")))
-    # ``command_of`` strips systemd's prefixes, `env` and `sh -c`, so it differs from a plain split if there are any
-    is_wrapped = command_of(line) != split(line)
-    # settings such as RootDirectory, BindPaths or DynamicUser change the paths, users or variables of the process
-    has_special_surroundings = any(map(unit.last, _NOT_PLAIN))
-    return has_unknown_variable or is_generated or is_wrapped or has_special_surroundings
-
-
-def _expand_variables(text: str, variables: Mapping[str, str]) -> str:
-    """Replace ``$NAME`` and ``${NAME}`` in a text. An unknown variable is empty."""
-    return _VARIABLE.sub(lambda match: variables.get(match[1] or match[2], ""), text)
-
-
-def _has_other_rights(unit: UnitFile) -> bool:
-    capabilities = " ".join(unit.words("AmbientCapabilities")).upper()
-    is_dynamic = unit.last("DynamicUser").lower() in _TRUE
-    return is_dynamic or "CAP_DAC_OVERRIDE" in capabilities or "~" in capabilities
+def matching_files(machine: Machine, pattern: str) -> list[str]:
+    """Return the files of an ``EnvironmentFile`` whose name has wildcards; else, or if none matches, the pattern."""
+    folder, name_pattern = posixpath.split(pattern)
+    listing = machine.files.list_directory(machine.at(folder), _MAX_ENTRIES) if "*" in name_pattern else None
+    names = listing.value if isinstance(listing, Seen) else ()
+    return [f"{folder}/{name}" for name in names if fnmatchcase(name, name_pattern)] or [pattern]
 
 
 def _candidate_directories(
-    unit: UnitFile, working_directory: str | None, variables: Mapping[str, str], expand_specifiers: Callable[[str], str]
+    settings: UnitSettings, working_directory: str | None, variables: Mapping[str, str]
 ) -> Iterator[tuple[str, str]]:
-    """Yield the directories that may have a unit's configuration, best first, each with the setting that names it.
-
-    ``variables`` are the unit's environment. ``expand_specifiers`` replaces those of systemd, such as ``%i``.
-    """
-    for line in unit.settings.get("ExecStart", ()):
-        command = [_expand_variables(expand_specifiers(argument), variables) for argument in command_of(line)]
+    """Yield the directories that may have a unit's configuration, best first, each with the setting that names it."""
+    for line in settings.settings.get("ExecStart", ()):
+        command = expand_variables(command_of(line), variables)
         for directory in directories_in(command[1:], working_directory):
             yield directory, "named in ExecStart"
     if working_directory is not None:
@@ -346,50 +202,6 @@ def _candidate_directories(
     # the value of a variable can be a path too; there is no base for a relative one
     for directory in directories_in(list(variables.values()), None):
         yield directory, "Environment"
-    for setting, base in (("StateDirectory", "/var/lib"), ("ConfigurationDirectory", "/etc")):
-        for value in unit.words(setting):
-            # a value is NAME or NAME:SYMLINK, relative to the base
-            name, _, _ = expand_specifiers(value).partition(":")
-            yield f"{base}/{name}", setting
-
-
-def _environment(machine: Machine, unit: UnitFile, expand_specifiers: Callable[[str], str]) -> dict[str, str]:
-    """Return the variables of a unit. ``EnvironmentFile`` overrides ``Environment``."""
-    variables = {}
-    for assignment in map(expand_specifiers, unit.words("Environment")):
-        name, equals, value = assignment.partition("=")
-        if equals:
-            variables[name] = value
-    for file in map(expand_specifiers, unit.words("EnvironmentFile")):
-        variables |= variables_of(_text(machine, machine.at(file.lstrip("-"))))
-    return variables
-
-
-def _home(machine: Machine, user: str) -> str | None:
-    return _passwd_field(machine, user, 5) or None
-
-
-def _user_id(machine: Machine, user: str) -> int | None:
-    number = user if not user or user.isdecimal() else _passwd_field(machine, user, 2)
-    return int(number) if _USER_ID.fullmatch(number) else None
-
-
-def user_name(machine: Machine, number: str) -> str:
-    """Return the name of the user with a number; empty if /etc/passwd lacks it."""
-    return _passwd_field(machine, number, 0, key_index=2)
-
-
-def _passwd_field(machine: Machine, user: str, index: int, key_index: int = 0) -> str:
-    """Return field ``index`` of the line of /etc/passwd whose field ``key_index`` is ``user``; empty without one."""
-    lines = _text(machine, machine.at("/etc/passwd")).splitlines()
-    rows = (line.split(":") for line in lines)
-    return next((row[index] for row in rows if len(row) > max(index, key_index) and row[key_index] == user), "")
-
-
-def _names(machine: Machine, folder: Path) -> Iterable[str]:
-    listing = machine.files.list_directory(folder, _MAX_ENTRIES)
-    return listing.value if isinstance(listing, Seen) else ()
-
-
-def _text(machine: Machine, file: Path) -> str:
-    return text_of(machine.files.read_file(file, _MAX_FILE_BYTES))
+    for setting in ("StateDirectory", "ConfigurationDirectory"):
+        for directory in settings.created_directories(setting):
+            yield directory, setting

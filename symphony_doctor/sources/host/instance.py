@@ -9,14 +9,18 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
+from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.formats.services.command_line import is_server, overriding_options
 from symphony_doctor.model.instance import Instance, Override, UnitStart
 from symphony_doctor.sources.discovery.search import FILES, SYMPHONY, directories_in
-from symphony_doctor.sources.discovery.systemd import SymphonyUnit, units
+from symphony_doctor.sources.discovery.systemd import SymphonyUnit, dependent_units, units
 from symphony_doctor.sources.host.machine import Machine, Process
 from symphony_doctor.sources.host.unit_start import is_started_by_hand, unit_start_of
 from symphony_doctor.sources.node.directory import USUAL_DIRECTORIES, NodeDirectory
 from symphony_doctor.sources.node.paths import has_data
+
+_SHORT_INTERVAL = lazy_pattern(r"0?|\d+ms|(?:\d|10)s")
+"""A ``StartLimitIntervalUSec`` that is over before a person has reacted to a failure."""
 
 
 class _Claim(IntEnum):
@@ -43,7 +47,7 @@ def instance_of(node: NodeDirectory, machine: Machine) -> Instance | None:
     is_surely_stopped = unit is not None and sees_all_processes and _has_no_process(unit, node, machine)
     start = _next_start(node, unit, processes, machine)
     working_directory = _data_directory(unit, start, processes, machine)
-    return Instance(
+    instance = Instance(
         unit=unit.name if unit is not None else _unit_in_cgroups(processes, machine),
         working_directory=working_directory,
         is_running=_is_running(processes, is_surely_stopped=is_surely_stopped),
@@ -55,12 +59,21 @@ def instance_of(node: NodeDirectory, machine: Machine) -> Instance | None:
         is_program_replaced=_is_program_replaced(start, processes, machine),
         open_store=max(map(machine.open_store, processes), default=""),
     )
+    if unit is None:
+        return instance
+    has_failed = unit.settings.last("ActiveState") == "failed"
+    return replace(
+        instance,
+        pending_start=_next_start(node, unit.pending, processes, machine, is_pending=True),
+        dependent_units=dependent_units(machine, unit),
+        may_hit_start_limit=has_failed and not _SHORT_INTERVAL.fullmatch(unit.settings.last("StartLimitIntervalUSec")),
+    )
 
 
 def _is_program_replaced(start: UnitStart | None, processes: Sequence[Process], machine: Machine) -> bool:
     """Tell whether the next start of a node runs another program than the one that runs now."""
     has_lost_file = [_has_lost_program_file(process, machine) for process in processes]
-    if start is None or start.running is None or not start.is_edited:
+    if start is None or start.running is None or start.is_partial or not start.is_edited:
         return any(has_lost_file)
     return any(has_lost_file) or start.running.program != start.declared.program
 
@@ -87,13 +100,18 @@ def _is_running(processes: Sequence[Process], *, is_surely_stopped: bool) -> boo
 
 
 def _next_start(
-    node: NodeDirectory, unit: SymphonyUnit | None, processes: Sequence[Process], machine: Machine
+    node: NodeDirectory,
+    unit: SymphonyUnit | None,
+    processes: Sequence[Process],
+    machine: Machine,
+    *,
+    is_pending: bool = False,
 ) -> UnitStart | None:
     """Describe how a node's unit will start its server, and whether by mistake with the files of another node."""
     if unit is None:
         return None
-    start = unit_start_of(node, unit, processes, machine)
-    if start is not None and _unit_claim(unit, node, machine) is _Claim.OTHER:
+    start = unit_start_of(node, unit, processes, machine, is_pending=is_pending)
+    if start is not None and not start.is_partial and _unit_claim(unit, node, machine) is _Claim.OTHER:
         return replace(start, starts_other_node=True)
     return start
 
@@ -129,9 +147,8 @@ def environment_of(node: NodeDirectory, machine: Machine) -> dict[str, str]:
     declared = _declared_environment(node, unit, machine)
     running = _merge_environments([machine.variables(process) for process in processes])
     start = unit_start_of(node, unit, processes, machine) if unit is not None else None
-    if start is not None and start.is_edited:
-        # A declared value with a systemd specifier, such as %h, is an exception: only the process has its expansion.
-        running = {name: value for name, value in running.items() if name not in declared or "%" in declared[name]}
+    if start is not None and start.is_edited and not start.is_partial:
+        return {**running, **declared}
     return {**declared, **running}
 
 

@@ -6,20 +6,23 @@
 from __future__ import annotations
 
 import os
+import subprocess
 import threading
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path, PurePath
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Literal, TypeVar
 
 from msgspec import Struct
 
+from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.formats.services.command_line import is_server, program_of
 from symphony_doctor.formats.services.open_files import store_of
 from symphony_doctor.formats.services.process_start import start_time_in
-from symphony_doctor.formats.services.systemd_unit import unit_in_cgroup
+from symphony_doctor.formats.services.systemd_unit import ANSWER_SECONDS, unit_in_cgroup
 from symphony_doctor.model.evidence import Seen
+from symphony_doctor.sources.child_environment import child_environment
 from symphony_doctor.sources.files.file_system import LOCAL, FileSystem
 from symphony_doctor.sources.files.reading import list_directory, read_file, read_link, text_of
 
@@ -30,6 +33,7 @@ T = TypeVar("T")
 
 _MAX_FILE_BYTES: Final = 1024 * 1024
 _MAX_ENTRIES: Final = 200_000
+_ACCOUNT = lazy_pattern(r"(?m)^([^:\n]+):[^:\n]*:([0-9]{1,10}):(?:[^:\n]*:[^:\n]*:([^:\n]*))?")
 
 
 class Process(Struct, frozen=True):
@@ -58,6 +62,14 @@ class Process(Struct, frozen=True):
         return self.folder / "root" / path.lstrip("/")
 
 
+class HostAccount(Struct, frozen=True):
+    """A user or a group of a host."""
+
+    name: str
+    number: int
+    home: str
+
+
 class Machine(ABC):
     """A host. ``root`` is the prefix of every absolute path: ``/``, or a directory in tests."""
 
@@ -68,6 +80,27 @@ class Machine(ABC):
     def at(self, path: str | PurePath) -> Path:
         """Return an absolute path, relocated below ``root``."""
         return self.root / str(path).lstrip("/")
+
+    def text(self, path: str) -> str:
+        """Return the content of a small file; empty if it cannot be read."""
+        return text_of(self.files.read_file(self.at(path), _MAX_FILE_BYTES))
+
+    @abstractmethod
+    def is_absent(self, path: str) -> bool:
+        """Tell whether a path is known not to exist. One in a directory that this user cannot enter is unknown."""
+
+    @abstractmethod
+    def is_script(self, path: str) -> bool:
+        """Tell whether a program is a script."""
+
+    def account(self, database: Literal["passwd", "group"], key: str) -> HostAccount | None:
+        """Return the user or the group with a name or a number, also from a directory service such as LDAP."""
+        account = _account_in(self.text(f"/etc/{database}"), key)
+        return account or _account_in(self.output_of("getent", "--", database, key), key)
+
+    @abstractmethod
+    def output_of(self, program: Literal["systemctl", "getent"], *arguments: str) -> str:
+        """Ask a program of the host, and return its output; empty if it is missing or does not respond."""
 
     @abstractmethod
     def processes(self) -> tuple[Process, ...]:
@@ -91,8 +124,8 @@ class Machine(ABC):
         """Return the JetStream directory in which a process has files open; empty if none is known."""
 
     @abstractmethod
-    def unit_candidates(self, folder: Path) -> Iterable[str]:
-        """Return the entries of a unit directory that are worth reading: at least those that mention Symphony."""
+    def unit_candidates(self, folder: str) -> Iterable[str]:
+        """Return the unit files of a directory that mention Symphony, and the directories of drop-ins that do."""
 
     @abstractmethod
     def is_same(self, path: Path, other: Path) -> bool:
@@ -115,6 +148,18 @@ class LocalMachine(Machine):
         self._results: dict[object, Any] = {}
         self._lock = threading.RLock()
 
+    def is_absent(self, path: str) -> bool:
+        """Tell whether a path is known not to exist."""
+        try:
+            self.at(path).stat()
+        except (OSError, ValueError) as error:
+            return isinstance(error, FileNotFoundError | NotADirectoryError)
+        return False
+
+    def is_script(self, path: str) -> bool:
+        """Tell whether a program is a script. A large one is not read."""
+        return self.text(path).startswith("#!")
+
     def processes(self) -> tuple[Process, ...]:
         """Return the server processes, ordered by PID."""
         return self.remembered(_local_processes)
@@ -135,9 +180,23 @@ class LocalMachine(Machine):
                     return store
         return ""
 
-    def unit_candidates(self, folder: Path) -> Iterable[str]:
-        """Return all entries: to read a local file costs no more than to search it."""
-        return _names_in(folder)
+    def unit_candidates(self, folder: str) -> Iterator[str]:
+        """Yield the entries that mention Symphony."""
+        directory = self.at(folder)
+        for name in _names_in(directory):
+            files = [directory / name] if name.endswith(".service") else []
+            if name.endswith(".service.d"):
+                files = [directory / name / drop_in for drop_in in _names_in(directory / name)]
+            if any("symphony" in _text(file).lower() for file in files):
+                yield name
+
+    def output_of(self, program: str, *arguments: str) -> str:
+        """Run a program once, and return its output."""
+        command = (program, *arguments)
+        with self._lock:
+            if command not in self._results:
+                self._results[command] = _run(command)
+            return str(self._results[command])
 
     def is_same(self, path: Path, other: Path) -> bool:
         """Tell whether two paths lead to the same file or directory."""
@@ -169,6 +228,14 @@ class RemoteMachine(Machine):
         super().__init__(files, root)
         self._remote = files
 
+    def is_absent(self, path: str) -> bool:
+        """Tell whether a path is known not to exist."""
+        return self._remote.is_absent(self.at(path))
+
+    def is_script(self, path: str) -> bool:
+        """Tell whether a program is a script, without transferring it."""
+        return self._remote.output_of(("head", "-c", "2", str(self.at(path)))).startswith("#!")
+
     def processes(self) -> tuple[Process, ...]:
         """Return the server processes, ordered by PID."""
         reported = sorted(self._remote.processes(), key=lambda process: process.number)
@@ -197,9 +264,13 @@ class RemoteMachine(Machine):
         stores = {str(reported.number): reported.open_store for reported in self._remote.processes()}
         return stores[process.folder.name]
 
-    def unit_candidates(self, folder: Path) -> Iterable[str]:
+    def unit_candidates(self, folder: str) -> Iterable[str]:
         """Return the entries that mention Symphony. The host searches them, because it has hundreds."""
-        return self._remote.unit_files(folder)
+        return self._remote.unit_files(self.at(folder))
+
+    def output_of(self, program: str, *arguments: str) -> str:
+        """Return the output of a program, which the next round runs."""
+        return self._remote.output_of((program, *arguments))
 
     def is_same(self, path: Path, other: Path) -> bool:
         """Tell whether two paths lead to the same file or directory."""
@@ -208,6 +279,27 @@ class RemoteMachine(Machine):
         first = self._remote.identity(path)
         second = self._remote.identity(other)
         return bool(first) and first == second
+
+
+def _account_in(text: str, key: str) -> HostAccount | None:
+    """Find a name or a number in the lines of /etc/passwd or /etc/group."""
+    accounts = (HostAccount(name, int(number), home) for name, number, home in _ACCOUNT.findall(text))
+    return next((account for account in accounts if key in {account.name, str(account.number)}), None)
+
+
+def _run(command: tuple[str, ...]) -> str:
+    try:
+        process = subprocess.run(
+            command,
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            env=child_environment(os.environ),
+            timeout=ANSWER_SECONDS,
+            check=False,
+        )
+    except (OSError, ValueError, subprocess.TimeoutExpired):
+        return ""
+    return process.stdout.decode("utf-8", "replace")
 
 
 def _local_processes(machine: Machine) -> tuple[Process, ...]:

@@ -58,7 +58,8 @@ async def collect_journald(
 
     try:
         if remote is None:
-            output = await _run_locally(unit, selection, environment)
+            output = await _run_locally(unit, selection, environment, journald.ONLY_USED_FIELDS)
+            output = output or await _run_locally(unit, selection, environment)
         else:
             # the host stops journalctl itself, which keeps the connection usable
             silent_seconds = selection.silent_seconds + seconds
@@ -80,7 +81,9 @@ def _select_entries(unit: str, limits: LogLimits, since: float | None) -> journa
     return replace(selection, silent_seconds=math.ceil(limits.silent), output_seconds=math.ceil(limits.output))
 
 
-async def _run_locally(unit: str, selection: journald.JournaldQuery, environment: Mapping[str, str]) -> bytes:
+async def _run_locally(
+    unit: str, selection: journald.JournaldQuery, environment: Mapping[str, str], *options: str
+) -> bytes:
     """Run journalctl on this machine, and return its output within the limits of the ``selection``.
 
     The output ends with ``CUT_OFF`` if time ran out. It is empty if journalctl cannot be run.
@@ -90,7 +93,7 @@ async def _run_locally(unit: str, selection: journald.JournaldQuery, environment
     if program is None:
         return b""
     unit_options = [f"--unit={unit}"] if unit else []
-    command = (program, *unit_options, *selection.options)
+    command = (program, *unit_options, *options, *selection.options)
     deadline = Deadline.when_stalled(selection.silent_seconds, selection.silent_seconds + selection.output_seconds)
     ends_at = math.inf
     try:

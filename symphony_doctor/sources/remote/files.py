@@ -200,6 +200,11 @@ class RemoteFiles(FileSystem):
         status = self._status_of(path)
         return status is not None and status.kind not in "nxt"
 
+    def is_absent(self, path: Path) -> bool:
+        """Tell whether a path is known to lead to nothing."""
+        status = self._status_of(path)
+        return status is not None and status.kind in _ABSENT_KINDS + "t"
+
     def resolve(self, path: Path) -> Path:
         """Return the path without links, as far as it exists."""
         real = self._real(self._key(path))
@@ -285,6 +290,12 @@ class RemoteFiles(FileSystem):
         """Return the entries of a unit directory that mention Symphony, or that contain a drop-in that does."""
         paths = os.fsdecode(self._text(Query("U", str(folder)))).splitlines()
         return [path.removeprefix("./").partition("/")[0] for path in paths]
+
+    def output_of(self, command: Sequence[str]) -> str:
+        """Return the output of a program on the host that changes nothing; empty if an argument has spaces."""
+        line = " ".join(command)
+        is_passable = line.isprintable() and line.split() == list(command)
+        return self._text(Query("X", line)).decode("utf-8", "replace") if is_passable else ""
 
     async def listening_ports(self, deadline: Deadline) -> frozenset[int]:
         """Return the ports on which something listens there. Raises ``UnreachedError``, ``TimeoutError``."""

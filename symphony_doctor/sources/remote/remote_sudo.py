@@ -36,6 +36,12 @@ _UNLESS_ROOT: Final = '[ "$(id -u)" = 0 ] || set -- sudo -n -- "$@"; exec "$@"'
 """Runs a program as root. Root itself needs no sudo, which its host may lack."""
 
 _SUDO_FROM_INPUT: Final = "sudo -k -S -p '' --"
+_READ_AHEAD_BYTES: Final = 8192
+"""sudo-rs up to 0.2.6 reads so much input together with the password, and keeps it from the command."""
+
+_REFUSALS: Final = ("sudoers", "not allowed", "may not run", "can't do that")
+"""Parts of the errors for a user without the permission. The last is from sudo-rs."""
+
 _NOTHING: Final = "sh -c :"
 _TRIAL_SECONDS: Final = 30.0
 
@@ -83,7 +89,8 @@ def remote_input(host: SshHost, script: str) -> bytes:
     """Return the start of the input of a ``remote_command``: any password for sudo, and the script to run."""
     if not host.sudo or host.url not in _hosts.passwords:
         return script_lines(script)
-    return os.fsencode(f"{_hosts.passwords[host.url]}\n") + script_lines(script)
+    padding = " " * _READ_AHEAD_BYTES
+    return os.fsencode(f"{_hosts.passwords[host.url]}\n{padding}\n") + script_lines(script)
 
 
 def note_success(host: RemoteHost) -> None:
@@ -100,7 +107,7 @@ def describe_sudo_failure(host: SshHost, errors: str) -> str:
         return "sudo requires a terminal. Set `Defaults:USER !requiretty` in sudoers, or do not use --sudo"
     if "not found" in errors:
         return "sudo is not installed. Install it, or connect as root"
-    if "sudoers" in errors or "not allowed" in errors:
+    if any(refusal in errors for refusal in _REFUSALS):
         return "sudo does not let this user run sh as root. Allow that in sudoers, or do not use --sudo"
     return _NOT_GIVEN if has_terminal() else _NO_TERMINAL
 
@@ -249,7 +256,7 @@ def _try_password(host: SshHost, environment: Mapping[str, str], password: str) 
     elif trial.returncode == SSH_FAILED:
         _hosts.failures[host.url] = f"the connection was lost while sudo checked the password: {harmless_line(errors)}"
     # the user may not use sudo at all, so the password is not at fault
-    elif "sudoers" in errors or "not allowed" in errors:
+    elif any(refusal in errors for refusal in _REFUSALS):
         _hosts.failures[host.url] = describe_sudo_failure(host, errors)
     else:
         _hosts.failures[host.url] = _REJECTED

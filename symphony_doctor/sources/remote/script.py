@@ -24,6 +24,7 @@ come in the same order:
     E path      the strings of a file in /proc, on one line
     I path      its device and inode, which are the same under all its names
     U dir       the unit files and drop-ins in a directory that mention Symphony
+    X words     the output of a program that changes nothing, such as systemctl show
     Z n m       the seconds for which the next journalctl may be silent, and for which it may print
     J unit      the newest entries of the unit in journald, a line of JSON each; then CUT_OFF if time ran out
     T unit      the same, ten times as many
@@ -61,6 +62,7 @@ from msgspec import Struct, field
 from symphony_doctor.formats.logs import journald
 from symphony_doctor.formats.services.open_files import store_of
 from symphony_doctor.formats.services.process_start import start_time
+from symphony_doctor.formats.services.systemd_unit import ANSWER_SECONDS
 from symphony_doctor.model.jetstream import Disk
 from symphony_doctor.sources.files.file_system import device_of, inode_of, shared_directory
 from symphony_doctor.sources.files.links import PathEntry
@@ -162,7 +164,8 @@ watched() {
       case $? in 124|143) printf '\n%s\n' 'CUT_OFF';; esac
     } | tee /dev/fd/5 | watchdog $waits >/dev/null; } 5>&1
 }
-entries() { c=$1; shift; watched journalctl "$@" 2>/dev/null | head -c "$c" | grep '^{'; echo .; }
+journal() { watched journalctl "$@" 2>/dev/null | head -c "$c" | grep '^{'; }
+entries() { c=$1; shift; journal ONLY_USED_FIELDS "$@" || journal "$@"; echo .; }
 DEFINE_PUBLIC_KEY
 answer() {
   case $1 in
@@ -185,6 +188,8 @@ answer() {
   E) line "$(tr '\000\n' '\002\003' 2>/dev/null <"$2" | head -c LIMIT)" >&3;;
   I) line "$(stat -Lc '%d %i' "$2" 2>/dev/null || stat -Lf '%d %i' "$2" 2>/dev/null || real "$2" 2>/dev/null)" >&3;;
   U) (cd "$2" && units) >&3 2>/dev/null; echo . >&3;;
+  X) t=; timeout --version >/dev/null 2>&1 && t="timeout ANSWER_SECONDS"
+    $t $2 2>/dev/null | grep -v '^[.]$' >&3; echo . >&3;;
   J) entries JOURNAL_J --unit="$2" >&3;;
   T) entries JOURNAL_T --unit="$2" >&3;;
   K) entries JOURNAL_K >&3;;
@@ -377,6 +382,7 @@ def script(mark: str) -> bytes:
     for selection in (journald.RECENT, journald.LONG, journald.KERNEL):
         text = text.replace(f"JOURNAL_{selection.verb}", " ".join((str(selection.most_bytes), *selection.options)))
     text = text.replace("MAX_IN_TREE", str(MAX_IN_TREE)).replace("MAX_PROCESSES", str(MAX_PROCESSES))
+    text = text.replace("ANSWER_SECONDS", str(ANSWER_SECONDS)).replace("ONLY_USED_FIELDS", journald.ONLY_USED_FIELDS)
     return text.replace("MARK", mark).replace("LIMIT", str(FILE_LIMIT + 1)).encode()
 
 
@@ -429,7 +435,7 @@ def _add_answer(facts: HostFacts, query: Query, reader: io.BytesIO) -> None:  # 
             facts.ports = frozenset(int(port, 16) for port in hexadecimal_ports)
         case "V":  # server processes
             facts.processes = server_processes(_block(reader))
-        case "J" | "T" | "K" | "U":  # texts of many lines: journald entries (J, T, K), and unit files (U)
+        case "J" | "T" | "K" | "U" | "X":  # texts of many lines: journald entries, unit files, a program's output
             facts.texts[query] = _block(reader)
         case "A" | "E" | "I" | "Q":  # texts of one line: user id, a file in /proc, device and inode, public key
             facts.texts[query] = os.fsencode(_line(reader))

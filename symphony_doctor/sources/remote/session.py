@@ -92,7 +92,7 @@ def _problem_after_login(output: str, host: SshHost, status: int | None) -> str:
     ``output`` is in lower case. A shell exits with 126 or 127 if it cannot run or find a program, and sudo with 1 if
     it refuses.
     """
-    if "sudo:" in output or "sudoers" in output or (host.sudo and status in {1, 126, 127}):
+    if any(sign in output for sign in ("sudo:", "sudo-rs:", "sudoers")) or (host.sudo and status in {1, 126, 127}):
         return describe_sudo_failure(host, output)
     if status in {126, 127}:
         return "the user has no POSIX shell on this host. The doctor needs sh, tar and find"

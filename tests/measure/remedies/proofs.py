@@ -162,6 +162,7 @@ ELSEWHERE: Mapping[str, str] = {
         ("CF019 _put_back_remedy", "CF019 _restore_earlier_version_remedy", "CF019 edit"),
         "tests/integration/checks/test_dropped_settings.py",
     ),
+    "CF016 _reload_remedy": "tests/hosts/test_units.py",
     "DL004 keep_used_store": "tests/hosts/test_units.py",
     "JS041 _rename_back": "tests/integration/checks/test_data_loss.py",
     "JS039 restart": "tests/hosts/test_stalled_replica.py",

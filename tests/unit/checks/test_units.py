@@ -5,6 +5,7 @@ from msgspec.structs import replace
 from symphony_doctor.api import Seen
 from symphony_doctor.model.command import Operation
 from symphony_doctor.model.instance import Instance, Invocation, UnitStart
+from symphony_doctor.remedies.managers import ServiceManager
 from symphony_doctor.safety.gate import Gate
 from symphony_doctor.testing import changed, healthy
 from tests.support.sessions import refusal
@@ -70,3 +71,14 @@ def test_a_running_server_must_not_restart_into_an_old_copy():
 def test_a_wrong_program_does_not_explain_data_of_another_owner():
     assert "JS037" not in only("CF016", with_unit(absent_paths=(COMMAND.program,))).explains
     assert "JS037" in only("CF017", with_unit(outside_process=99)).explains
+
+
+def test_a_printed_start_resets_the_start_limit_and_names_the_dependent_units():
+    def printed(action, **fields):
+        node = changed(healthy(), "node2", instance=Seen(Instance("symphony", **fields), "")).node("node2")
+        return [" ".join(command.arguments[2:]) for command in ServiceManager().start_commands(action, node)]
+
+    assert printed("start") == ["start symphony"]
+    assert printed("start", may_hit_start_limit=True) == ["reset-failed symphony", "start symphony"]
+    assert printed("start", dependent_units=("worker.service",)) == ["start symphony worker.service"]
+    assert printed("restart", dependent_units=("worker.service",)) == ["restart symphony"]

@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from symphony_doctor.formats.services.interpolation import variables_of
-from symphony_doctor.formats.services.systemd_unit import command_of, parse, replace_specifiers, split, unit_in_cgroup
+from symphony_doctor.formats.services.systemctl_show import loaded_units
+from symphony_doctor.formats.services.systemd_unit import command_of, environment_in, parse, split, unit_in_cgroup
 
 UNIT = """\
 # Symphony
 [Unit]
 Description=Symphony
-ExecStart=/not/of/this/section
 
 [Service]
 Type=simple
@@ -25,6 +24,7 @@ ExecStart=/usr/bin/env \\
 
 [Install]
 WantedBy=multi-user.target
+ExecStart=/not/of/this/section
 """
 
 
@@ -49,7 +49,6 @@ def test_words() -> None:
     assert split("it's") == ["it's"]
     assert command_of("-@/bin/x y") == ["/bin/x", "y"]
     assert command_of("") == []
-    assert replace_specifiers("/srv/%i/%%/%q", {"i": "n1", "%": "%"}) == "/srv/n1/%/%q"
 
 
 def test_lines_that_are_none() -> None:
@@ -57,8 +56,33 @@ def test_lines_that_are_none() -> None:
 
 
 def test_files_of_variables() -> None:
-    text = "# c\nA=1\nexport B='two words'\nC=\"x$A\"\nD\nE=\n=bad\n"
-    assert variables_of(text) == {"A": "1", "B": "two words", "C": "x$A", "E": ""}
+    text = "#Z=c\nA=1 # 2 \n B = 'two\nlines'\nC=\"x\\$A\"\nD\nE=\n=bad\nexport F=1\nG=a\\\nb\n"
+    assert environment_in(text) == {"A": "1 # 2", "B": "two\nlines", "C": "x$A", "E": "", "G": "ab"}
+
+
+SHOWN = r"""ExecStart={ path=/bin/symphony ; argv[]=name -c ${B} ; x ; ignore_errors=yes ; start_time=[n/a] ; pid=0 }
+Environment="A=b c" D=a "Q=x\"y\$z"
+EnvironmentFiles=/etc/default/x y (ignore_errors=yes)
+EnvironmentFiles=/etc/default/a* (ignore_errors=no)
+WorkingDirectory=!~
+Id=my\x2dsymphony.service
+Names="my\\x2dsymphony.service"
+LoadState=loaded
+
+Id=absent.service
+LoadState=not-found
+"""
+
+
+def test_what_systemd_shows_reads_as_a_unit_file() -> None:
+    unit, absent = loaded_units(SHOWN)
+    assert unit.words("ExecStart") == ["-/bin/symphony", "-c", "${B}", ";", "x"]
+    assert unit.words("Environment") == ["A=b c", "D=a", 'Q=x"y$z']
+    assert unit.settings["EnvironmentFile"] == ("-/etc/default/x y", "/etc/default/a*")
+    assert unit.last("WorkingDirectory") == "-~"
+    assert unit.words("Names") == [unit.last("Id")]
+    assert absent.last("LoadState") == "not-found"
+    assert loaded_units("MainPID=7\nActiveState=active\n") == []
 
 
 @pytest.mark.parametrize(

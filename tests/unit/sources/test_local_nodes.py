@@ -142,8 +142,7 @@ def test_instances_of_a_template(machine: Machine) -> None:
         "StateDirectory=sym",
         "ConfigurationDirectory=sym",
         "WorkingDirectory=~",
-        "WorkingDirectory=-%h",
-        "WorkingDirectory=%S/%p/../sym",
+        "WorkingDirectory=-/srv/sym",
     ],
 )
 def test_other_settings_of_a_unit(drop_in: str, machine: Machine) -> None:

@@ -95,8 +95,9 @@ def test_a_log_file_that_hangs_does_not_cost_the_host(tmp_path):
         (f"while {ENTRY}; do sleep 0.1; done", 1, "truncated"),
         (f'yes "$({ENTRY})" | head -n {MAX_ENTRIES}', 60, "truncated"),
         (f'yes "$({ENTRY})" | head -n {MAX_ENTRIES - 1}', 60, "whole"),
+        (f"case $* in *--output-fields*) exit 1;; esac; {ENTRY}", 60, "whole"),
     ],
-    ids=["empty", "silent", "slow", "stalled", "endless", "full", "almost full"],
+    ids=["empty", "silent", "slow", "stalled", "endless", "full", "almost full", "before systemd 236"],
 )
 def test_a_journal(tmp_path, is_remote, script, seconds, expected):
     environment = with_programs(tmp_path, journalctl=script)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import subprocess
 from pathlib import Path
 
 import pytest
@@ -14,6 +15,7 @@ from symphony_doctor.sources.discovery.container import AddressMap
 from symphony_doctor.sources.remote import remote_sudo
 from symphony_doctor.sources.remote import session as ssh_words
 from symphony_doctor.sources.remote.host import SshHost, SshUrlError, parse
+from symphony_doctor.sources.remote.script_input import READ_SCRIPT
 
 HOST = SshHost("n2", "op", 2222)
 
@@ -95,6 +97,7 @@ def test_one_directory_of_a_host_is_one_node(tmp_path: Path) -> None:
         ("sudo: a password is required", 1, EvidenceState.UNREACHABLE, "sudo requires a password"),
         ("sudo: sorry, you must have a tty to run sudo", 1, EvidenceState.UNREACHABLE, "!requiretty"),
         ("op is not in the sudoers file.", 1, EvidenceState.UNREACHABLE, "does not let this user run sh as root"),
+        ("sudo-rs: I'm sorry op. I'm afraid I can't do that", 1, EvidenceState.UNREACHABLE, "does not let this user"),
         ("sh: 1: exec: sudo: not found", 127, EvidenceState.UNREACHABLE, "sudo is not installed"),
         ("sh: not found", 127, EvidenceState.UNREACHABLE, "no POSIX shell"),
         ("client_loop: send disconnect: Broken pipe", 255, EvidenceState.UNREACHABLE, "the connection was lost"),
@@ -141,3 +144,12 @@ def test_a_missing_ssh_is_not_blamed_on_the_password(monkeypatch: pytest.MonkeyP
     monkeypatch.setenv("PATH", str(tmp_path))
     remote_sudo._try_password(HOST, {"PATH": str(tmp_path)}, "secret")
     assert remote_sudo._hosts.failures[HOST.url].startswith("cannot run ssh")
+
+
+def test_the_script_outlasts_a_sudo_that_reads_ahead(monkeypatch: pytest.MonkeyPatch) -> None:
+    """sudo-rs 0.2.6 fills a buffer of 8 KiB to read the password."""
+    host = SshHost("n2", sudo=True)
+    monkeypatch.setitem(remote_sudo._hosts.passwords, host.url, "secret")
+    rest = remote_sudo.remote_input(host, "echo started")[8192:]
+    done = subprocess.run(["/bin/sh", "-c", READ_SCRIPT], input=rest, capture_output=True, check=True)
+    assert done.stdout == b"started\n"
