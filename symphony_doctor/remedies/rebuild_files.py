@@ -84,7 +84,7 @@ def _derive_from_peers(
         server_name=server_name,
         address=routes.own,
         routes=routes.others,
-        store=known_store(node) if derives_nats_config else "",
+        store=known_store(cluster, node) if derives_nats_config else "",
         tls_peers=_names_and_hosts_of_tls_peers(cluster, node),
         user=_user(node),
         # another node runs on the same host; the node then keeps the client and WebSocket ports that its log shows

@@ -291,8 +291,11 @@ def _lead_to_all_nodes_except(routes: list[ConfiguredRoute], cluster: Cluster, n
     return all(node.name in reached_nodes for node in cluster.nodes if node.name != name)
 
 
-def known_store(node: Node) -> str:
-    """Return the store_dir that has a node's data, as its server sees it; empty if it is unknown or the default."""
+def known_store(cluster: Cluster, node: Node) -> str:
+    """Return the store_dir that has a node's data, as its server sees it; empty if unknown or not needed."""
+    configs = (peer.nats_config.value for peer in cluster.nodes if isinstance(peer.nats_config, Seen))
+    if any(config.is_set_by_symphony("jetstream.store_dir") for config in configs):
+        return ""
     store = _store_with_data(node)
     # this is the default store in the temporary directory, which a server uses without store_dir
     if store.endswith("/nats/jetstream"):

@@ -216,13 +216,10 @@ class _Merger:
     def _refused_settings(self) -> list[Problem]:
         """Return the errors in the text that would keep a server from starting.
 
-        An error that the model has too does not count: the model's server runs, so this version accepts the setting.
+        An error in the file of a peer does not count: that server runs, so its version or its Symphony accepts it.
         """
-        errors = [problem for problem in _problems_of(self.text) if not problem.warning]
-        return [error for error in errors if error.message not in self._accepted_problems()]
-
-    def _accepted_problems(self) -> set[str]:
-        return {problem.message for problem in _problems_of(self._model) if problem.since}
+        accepted = {problem.message for problem in chain.from_iterable(map(_problems_of, self._peers))}
+        return [problem for problem in _problems_of(self.text) if not (problem.warning or problem.message in accepted)]
 
 
 def _route_port(config: NatsConfig) -> int | None:

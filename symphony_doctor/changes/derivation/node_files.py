@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import posixpath
 import re
 import socket
 from collections.abc import Collection, Iterator, Mapping, Sequence
@@ -34,6 +35,7 @@ from symphony_doctor.formats.nats.config import parse
 from symphony_doctor.formats.nats.edit import EditError, format_config_string, source_at
 from symphony_doctor.formats.nats.settings import nats_settings
 from symphony_doctor.formats.position import NOT_JSON, FormatError
+from symphony_doctor.formats.symphony_config import storage_location
 from symphony_doctor.model.configuration import Listen, NatsConfig, RouteAddress
 from symphony_doctor.model.identity import Flaw
 from symphony_doctor.model.names import format_address
@@ -115,13 +117,18 @@ class NodeConfiguration(Struct, frozen=True):
     def store(self) -> str:
         """Return the path of its store_dir."""
         block = self.config.jetstream if self.config else None
-        return self.shell.data_path(block.store_dir.value if block and block.store_dir else "storage")
+        return self.shell.data_path(block.store_dir.value if block and block.store_dir else self._usual("storage"))
 
     @property
     def accounts(self) -> str:
         """Return the path of its resolver directory."""
         block = self.config.resolver if self.config else None
-        return self.shell.data_path(block.directory.value if block and block.directory else "accounts")
+        return self.shell.data_path(block.directory.value if block and block.directory else self._usual("accounts"))
+
+    def _usual(self, name: str) -> str:
+        """Return where the specification puts a directory that nats.config does not name: in the storage location."""
+        location = storage_location(self.symphony) if self.config and self.symphony else ""
+        return posixpath.join(location, name)
 
 
 class PlannedNode(Struct, frozen=True):
