@@ -37,7 +37,7 @@ from ..remedies.commands import edit
 from .deliberate import first_lacking, is_key, is_seed_or_jwt, with_choice_of_value, without_list_index
 from .false_majority import is_misspelt, with_trustworthy_model
 
-_DOCUMENTED_GROUPS = frozenset({"naming", "oidc", "rbac"})
+_DOCUMENTED_GROUPS = ("naming.", "oidc.", "rbac.")
 _MIN_OWN_VALUES = 3
 """With two nodes, one mistake gives each of them a value of its own."""
 
@@ -93,7 +93,8 @@ def _may_be_own_value(cluster: Cluster, difference: SettingDifference) -> bool:
 
     That is an undocumented key with another value on each of three or more nodes, which all run with their files.
     """
-    is_documented = difference.path[0].lower() in _DOCUMENTED_GROUPS or "salt" in difference.key.lower()
+    key = difference.key.lower()
+    is_documented = key.startswith(_DOCUMENTED_GROUPS) or "salt" in key
     values = {shown for shown, _ in difference.values.values()}
     if is_documented or len(values) < max(cluster.size, _MIN_OWN_VALUES):
         return False

@@ -60,7 +60,7 @@ def test_settings_have_paths_values_and_places() -> None:
     found = [(s.path, s.value, s.display, s.position.line, s.position.column) for s in config.settings]
     assert found == [
         (("network", "uiport"), 8080, "8080", 2, 15),
-        (("list", "0"), None, "int 1", 3, 12),
+        (("list", "0"), None, "int 1 0", 3, 12),
         (("list", "1", "größe"), None, "x", 4, 6),
         (("list", "1", "deep"), None, "null", 4, 20),
         (("e",), None, "{}", 5, 3),
