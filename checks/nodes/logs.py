@@ -63,7 +63,8 @@ def log_quorum_wait(
     (specification, Troubleshooting).
 
     How it is seen: the log contains such lines, or 'has NO quorum, stalled' or 'Waiting for routing', up to its end.
-    They continue for at least a minute after the last 'Cluster ready' or new meta leader.
+    They continue for at least a minute after the last 'Cluster ready' or new meta leader. An exceeded deadline counts
+    only if its line names JetStream, a stream, a bucket, the data store or the quorum.
 
     What else it could be: the nodes were started minutes apart, and the first ones wait for the others.
 

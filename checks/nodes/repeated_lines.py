@@ -101,6 +101,7 @@ def log_repeated_complaint(
     continue, and have lasted lasts_seconds or are at least 20. Otherwise they are information for recent_seconds. Lines
     that are normal during a catch-up or a peak of load count only if they continue for a minute. The finding is dropped
     if its stream or account has another one, or if a node or route fails. `--select LG005` shows it in any case.
+    A line of Symphony itself is only information, because Symphony does not document its lines.
 
     What else it could be: a client that repeats a mistake. The lines that health checks cause are never reported.
 
@@ -329,8 +330,11 @@ def _evidence_of(complaint: _Complaint) -> EvidenceEntry:
 
 
 def _lowered_severity(worst: _Complaint, *, is_field_ignored: bool) -> Severity | None:
-    """Return ``INFO`` if a line has stopped or is about an ignored field; ``None`` keeps the check's severity."""
-    return None if worst.is_ongoing and not is_field_ignored else Severity.INFO
+    """Return ``INFO`` if a line has stopped, is about an ignored field, or is one of Symphony itself.
+
+    ``None`` keeps the check's severity.
+    """
+    return None if worst.is_ongoing and worst.line.is_of_server and not is_field_ignored else Severity.INFO
 
 
 def _all_ignore_unknown_fields(cluster: Cluster, names: tuple[str, ...]) -> bool:
@@ -370,7 +374,7 @@ def _ignore_unknown_fields(cluster: Cluster) -> Remedy:
 def _with_cause(finding: Finding, complaint: _Complaint) -> Finding:
     """Add the cause, the remedy and the symptoms of a line that the table of errors has."""
     known_error = exact_error(complaint.line.text)
-    if known_error is None:
+    if known_error is None or not complaint.line.is_of_server:
         return finding
     symptoms = known_error.symptoms if complaint.is_ongoing else ()
     return replace(

@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from datetime import UTC, datetime
 from functools import cache, partial
+from typing import Final
 
 from msgspec import Struct
 
@@ -18,6 +19,7 @@ from symphony_doctor.formats import json_places, symphony_values
 from symphony_doctor.formats.json_places import Index, Leaf, Scalar
 from symphony_doctor.formats.nats import nkey
 from symphony_doctor.formats.nats.jwt import Jwt, JwtError, decode
+from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.formats.position import FilePosition, FormatError
 from symphony_doctor.formats.secrets import find as secret_values
 from symphony_doctor.formats.secrets import harmless
@@ -29,6 +31,9 @@ Fingerprint = Callable[[str], str]
 """Returns the text to display instead of a secret."""
 
 Path = tuple[str, ...]
+
+_START_OF_SEED: Final = lazy_pattern(r"S([OA])[A-Z2-7]{14}")
+"""Too long for a word, or for a chance in base64."""
 
 
 class ParsedSetting(Struct, frozen=True):
@@ -53,6 +58,7 @@ class ParsedSymphonyConfig(Struct, frozen=True):
     operators: tuple[Located[Jwt], ...]
     accounts: tuple[Located[Jwt], ...]
     seeds: tuple[SeedReference, ...]
+    damaged_seeds: tuple[str, ...] = ()
 
 
 def parse(raw: bytes, file: str, fingerprint: Fingerprint) -> ParsedSymphonyConfig:
@@ -74,6 +80,7 @@ def parse(raw: bytes, file: str, fingerprint: Fingerprint) -> ParsedSymphonyConf
         operators=tuple(token for token in tokens if token.value.kind == "operator"),
         accounts=tuple(token for token in tokens if token.value.kind == "account"),
         seeds=tuple(seeds),
+        damaged_seeds=tuple(filter(None, (_kind_of_damaged_seed(text) for text, _ in texts))),
     )
 
 
@@ -185,6 +192,14 @@ def _seeds(value: str, where: str) -> Iterator[SeedReference]:
         seed = value[span.start : span.end]
         if span.kind is not None and seed.isupper():
             yield SeedReference(span.kind.value, nkey.public_of_seed(seed), where)
+
+
+def _kind_of_damaged_seed(value: str) -> str:
+    """Return "operator" or "account" for a value that begins like such a seed, but is not valid; else nothing."""
+    start = _START_OF_SEED.match(value)
+    if start is None or nkey.find_seeds(value):
+        return ""
+    return "operator" if start[1] == "O" else "account"
 
 
 def _tokens(value: str) -> Iterator[Jwt]:

@@ -14,7 +14,7 @@ from symphony_doctor.model.file_access import FileAccess
 from symphony_doctor.model.identity import Flaw, Located, Preloaded, SeedReference, Token
 from symphony_doctor.model.names import format_address
 from symphony_doctor.model.oidc import Oidc
-from symphony_doctor.model.server_versions import refusing_versions
+from symphony_doctor.model.server_versions import Versions, refusing_versions
 from symphony_doctor.model.tls_files import TlsFiles
 
 T = TypeVar("T")
@@ -66,6 +66,8 @@ class SymphonyConfig(Struct, frozen=True):
     """when the file was last written, in Unix seconds by the clock of its host"""
     was_repaired: bool = False
     """`fix` has kept a former file next to it; looked for only if the file is newer than the instance"""
+    damaged_seeds: tuple[str, ...] = ()
+    """the kind, operator or account, of each value that begins like a seed and has no valid checksum"""
 
     @property
     def has_identity(self) -> bool:
@@ -211,9 +213,13 @@ class ConfigProblem(Struct, frozen=True):
     """``None`` for a problem of a file that nats.config names"""
     lacks: str = ""
     """the setting whose absence is the problem"""
+    until: tuple[str, ...] = ()
+    """the first release of each series that accepts the setting; empty if none does"""
 
     def concerns(self, version: str | None) -> bool:
-        """Tell whether a server of this version rejects the setting; true if the version is unknown."""
+        """Tell whether a server of this version rejects the setting. An unknown version counts as the newest."""
+        if self.until:
+            return version is not None and version in Versions(before=self.until, source="")
         if not self.since or version is None:
             return True
         return version in refusing_versions(self.since)

@@ -213,6 +213,8 @@ class RepeatedLine(Struct, frozen=True):
     where: str
     is_routine: bool = False
     is_refusal: bool = False
+    is_of_server: bool = True
+    """false if Symphony itself may have written it; its lines are not documented"""
 
     @property
     def request_flaw(self) -> str:

@@ -103,7 +103,7 @@ class Reason(StrEnum):
     NO_ORDINARY_USER = (
         "no ordinary user",
         EvidenceState.DENIED,
-        "no user of an ordinary account. Run as root on a node, or use --creds with `cirata nats credentials`",
+        "no user of an ordinary account, and no readable seed. Use --creds with `cirata nats credentials`",
     )
 
     NOT_SYSTEM_ACCOUNT = (

@@ -198,6 +198,14 @@ REFUSES_INSECURE_CIPHERS: Final = Versions(since=("2.12",), source="opts.go: all
 REFUSES_SPACES_IN_NAMES: Final = Versions(since=("2.11",), source="opts.go: ErrServerNameHasSpaces")
 """A server does not start with a space in its name, or in that of its cluster or gateway."""
 
+ACCEPTS_OPTIONAL_CERTIFICATES: Final = Versions(
+    since=("2.14.10", "2.15.3"), source="opts.go: parseTLS, parseGateway, parseLeafNodes"
+)
+"""``verify`` can be ``optional``. The same releases add the settings of pings to gateways and leaf nodes."""
+
+ACCEPTS_ML_DSA: Final = Versions(since=("2.15.4",), source="opts.go: allowed_algorithms, max_connect_line")
+"""JWTs can have post-quantum signatures, for which there are two new settings."""
+
 
 def refusing_versions(first: str) -> Versions:
     """Return the versions that refuse a configuration, given the ``first`` of them as a ``ConfigProblem`` has it."""

@@ -17,17 +17,21 @@ from msgspec.structs import replace
 from symphony_doctor.model.access import account_signers
 from symphony_doctor.model.certificate import Port
 from symphony_doctor.model.cluster import Cluster, Node
-from symphony_doctor.model.configuration import Listen, NatsConfig
+from symphony_doctor.model.configuration import Listen, NatsConfig, SymphonyConfig
 from symphony_doctor.model.effective import FileState, file_state, option_for
 from symphony_doctor.model.evidence import EvidenceState, Missing, Reason, Seen
 from symphony_doctor.model.file_times import is_written_since_start
 from symphony_doctor.model.identity import Token
+from symphony_doctor.model.keys import operator_keys, system_account
 from symphony_doctor.model.listeners import ALL_INTERFACES, DEFAULT_UI_PORT
 from symphony_doctor.model.log import StartSettings
 from symphony_doctor.model.lookup import items_of
 from symphony_doctor.model.names import format_address
 
 _SYMPHONY: Final = "symphony.config"
+_OPERATOR: Final = "the operator"
+_SYMPHONY_ACCOUNT: Final = "the Symphony account"
+_SEED_KINDS: Final = {_OPERATOR: "operator", _SYMPHONY_ACCOUNT: "account"}
 
 _CLIENTS: Final = ""
 """The block of the client port, which is the top level."""
@@ -113,7 +117,7 @@ def _dropped_from_symphony_config(cluster: Cluster, node: Node) -> Iterator[Drop
 
     Symphony reports none of its settings, so their former values are unknown. The port and the seeds count only if
     the file was written since the start, and not by a repair of `fix`. A missing seed does not count if another
-    running node has started without it, which shows that it is not needed.
+    running node has started without it, or if nothing shows that Symphony keeps it readable in this file.
     """
     file = node.symphony_config
     if isinstance(file, Missing) or not file.value.settings:
@@ -127,7 +131,7 @@ def _dropped_from_symphony_config(cluster: Cluster, node: Node) -> Iterator[Drop
         yield DroppedSetting("network", "network.uiport", "", written=str(ui_port), where=file.where, file=_SYMPHONY)
     needless_seeds = _needless_seeds(cluster)
     for owner in _lacking_seeds(cluster, node):
-        if owner not in needless_seeds:
+        if owner not in needless_seeds and _had_seed(cluster, file.value, owner):
             yield DroppedSetting("identity", f"seed of {owner}", "", written="", where=file.where, file=_SYMPHONY)
 
 
@@ -155,6 +159,31 @@ def _needless_seeds(cluster: Cluster) -> set[str]:
     return set(chain.from_iterable(_lacking_seeds(cluster, node) for node in unedited if node.is_up))
 
 
+def _had_seed(cluster: Cluster, config: SymphonyConfig, owner: str) -> bool:
+    """Tell whether something shows that a symphony.config has lost the seed of ``owner``, which it lacks.
+
+    Its absence alone shows nothing: Symphony may encrypt its seeds, or keep some or all of them elsewhere. The signs
+    are a damaged or foreign seed of that kind, a file without JWTs, a peer that has the seed, and a failing pod.
+    """
+    kind = _SEED_KINDS[owner]
+    own_accounts = {cluster.symphony_account, system_account(cluster)}
+    tokens = [account.token for account in cluster.accounts if account.key in own_accounts]
+    tokens += (located.value for located in config.tokens)
+    known_keys = operator_keys(cluster).union(*((token.subject, *token.signing_keys) for token in tokens))
+    has_foreign_seed = any(seed.kind == kind and seed.public_key not in known_keys for seed in config.seeds)
+    if has_foreign_seed or kind in config.damaged_seeds or not config.has_identity:
+        return True
+    for node in cluster.nodes:
+        if not isinstance(node.symphony_config, Seen):
+            continue
+        has_kind = any(seed.kind == kind for seed in node.symphony_config.value.seeds)
+        has_seed = has_kind and owner not in _lacking_seeds(cluster, node)
+        keeps_failing = isinstance(node.pod, Seen) and bool(node.pod.value.waiting)
+        if has_seed or keeps_failing:
+            return True
+    return False
+
+
 def _open_ui_ports(cluster: Cluster) -> set[int]:
     """Return the configured UI ports on which a node responds."""
     files = [node.symphony_config for node in cluster.nodes if isinstance(node.ui, Seen)]
@@ -175,10 +204,10 @@ def _lacking_seeds(cluster: Cluster, node: Node) -> list[str]:
         not keys_with_seed.isdisjoint((operator.subject, *operator.signing_keys)) for operator in operators
     )
     if operators and not has_operator_seed:
-        owners.append("the operator")
+        owners.append(_OPERATOR)
     account = cluster.symphony_account
     if account is not None and account not in keys_with_seed and not _is_of_other_operator(cluster, account, operators):
-        owners.append("the Symphony account")
+        owners.append(_SYMPHONY_ACCOUNT)
     return owners
 
 

@@ -69,6 +69,10 @@ _REFUSAL: Final = lazy_pattern(r"authentication|maximum (?:payload|subscriptions
 LEVEL_FRAGMENTS: Final = ("WRN", "WARN", "ERR", "level=warn", "level=error", '":"warn', '":"error')
 """One of these is in each line with the level of a warning or an error."""
 
+_OF_SERVER: Final = lazy_pattern(
+    r"\[(?:WRN|ERR)\]|JetStream|RAFT|Filestore|Resolver| > | - [a-z]{1,4}id(?:_ws)?:|(?i:\bnats\b)"
+)
+
 _MAX_LEVEL_OFFSET: Final = 200
 _LEVEL: Final = lazy_pattern(
     r"(?:^|[\s\[])(?:(WRN|WARN|WARNING|ERR|ERROR)|INF|INFO|NOTICE|DBG|DEBUG|TRC|TRACE|FTL)\]?:?\s+"
@@ -112,6 +116,14 @@ def read_complaint(line: str) -> tuple[str, str] | None:
     if not message or _is_harmless(_shape(message)):
         return None
     return text[:message_start], CLIENT_DATA.sub("…", message, 1)
+
+
+def is_of_server(line: str) -> bool:
+    """Tell whether the embedded server has written a warning or an error, and not Symphony itself.
+
+    Symphony may pass the server's lines on in a format of its own. Such a line is known only by its words.
+    """
+    return _OF_SERVER.search(line, 0, _MAX_MESSAGE_CHARACTERS) is not None
 
 
 def _text_of_warning_or_error(line: str) -> str:
@@ -187,6 +199,7 @@ class Tally(Struct):
     connection: str = ""
     message: str = ""
     where: str = ""
+    is_of_server: bool = True
 
 
 _MAX_CONCERNS: Final = 256
@@ -200,7 +213,7 @@ class Tallies:
         self._silence = silence
         self.by_concern: dict[Concern, Tally] = {}
 
-    def add(self, connection: str, message: str, logged_at: float | None, where: str) -> None:
+    def add(self, connection: str, message: str, logged_at: float | None, where: str, *, is_of_server: bool) -> None:
         """Count a line twice: for the account or stream that it names, and for all lines with the same words.
 
         A concern is what a line complains about: its words, and the account, stream and Raft group that it names. A
@@ -219,6 +232,7 @@ class Tallies:
             tally.connection = connection
             tally.message = message
             tally.where = where
+            tally.is_of_server = is_of_server
             self.by_concern[key] = tally
             if len(self.by_concern) > _MAX_CONCERNS:
                 least_recent = next(iter(self.by_concern))

@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple
 from msgspec import Struct, field
 from msgspec.structs import replace
 
-from symphony_doctor.formats.logs.complaints import Concern, Tallies, Tally, concern_of, read_complaint
+from symphony_doctor.formats.logs.complaints import Concern, Tallies, Tally, concern_of, is_of_server, read_complaint
 from symphony_doctor.formats.logs.history import MAX_ENTRIES, HistoryBuilder, history_lines, read_fact
 from symphony_doctor.formats.logs.lines import MAX_LINE, LogClock, LogLine, last_time, owner_of, read_line
 from symphony_doctor.formats.logs.messages import (
@@ -403,7 +403,7 @@ class LogDigest:
         connection, message = complaint
         service = self._service(line)
         # use only this line's timestamp: a borrowed one would make old lines look recent
-        service.tallies.add(connection, message, line.at, where)
+        service.tallies.add(connection, message, line.at, where, is_of_server=is_of_server(line.message))
         _notice_refusal(service, connection, message)
 
     def _count_known_complaint(
@@ -622,6 +622,7 @@ class LogDigest:
             where=tally.where,
             is_routine=concern.is_routine,
             is_refusal=concern.is_refusal,
+            is_of_server=tally.is_of_server,
         )
 
     def _routed_at(self, service: _ServiceState) -> float | None:

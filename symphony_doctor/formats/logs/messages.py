@@ -180,8 +180,8 @@ _JWT_FILE: Final = lazy_pattern(
 """Excludes "no such file", which a healthy server logs when it looks up an unknown account."""
 _FULL_RESOLVER: Final = lazy_pattern(r"(?:- (A[A-Z2-7]{55}) - |: )jwt store is full")
 _BUCKET_FIELD: Final = lazy_pattern(r"""\b(?:bucket|name|kv)["']?[=:] ?["']?([A-Za-z0-9_-]{1,255})""")
-# a time out of Go's HTTP client: an identity provider or a download that is slow, not JetStream
-_OTHER_DEADLINE: Final = ("http://", "https://", "Client.Timeout")
+# Go has the same words for every timeout, such as that of an identity provider or of a request to an extension
+_OF_JETSTREAM: Final = lazy_pattern(r"(?i:jetstream|\bstream|\bkv|key-?value|bucket|data ?store|quorum)")
 _NOT_YET: Final = lazy_pattern(r"\bnot\b|wait|fail|exceeded|unavailable", re.IGNORECASE)
 _ROUTE_REASONS: Final = (
     ("luster name", "cluster name"),
@@ -417,7 +417,7 @@ def _failed_dial(message: str) -> Statement:
 
 
 def _deadline(message: str) -> Statement | None:
-    return None if any(fragment in message for fragment in _OTHER_DEADLINE) else Statement(LogKind.QUORUM)
+    return Statement(LogKind.QUORUM) if _OF_JETSTREAM.search(message) else None
 
 
 _META_LEADER: Final = lazy_pattern(r"new metadata leader: ([^\s/\"\\]{1,255})")

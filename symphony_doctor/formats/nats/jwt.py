@@ -23,6 +23,9 @@ from symphony_doctor.model.jetstream import OWN_NAME
 
 T = TypeVar("T")
 
+ED25519_ALGORITHMS: Final = ("ed25519", "ed25519-nkey")
+POST_QUANTUM_ALGORITHMS: Final = ("ML-DSA-44", "ML-DSA-65", "ML-DSA-87")
+
 DOCTOR_TAG: Final = "symphony-doctor-"
 TEMPORARY_TAG: Final = f"{DOCTOR_TAG}temporary:"
 """Begins the tag of a temporary signing key. The id of the doctor's process, a colon and the key follow."""
@@ -373,9 +376,9 @@ def _check_header(chunk: str) -> None:
     header = _decode_object(chunk, JwtErrorReason.BAD_HEADER, "headers")
     if str(header.get("typ")).upper() != "JWT":
         raise JwtError(JwtErrorReason.BAD_HEADER, "typ is not JWT")
-    if header.get("alg") in ("ML-DSA-44", "ML-DSA-65", "ML-DSA-87"):
+    if header.get("alg") in POST_QUANTUM_ALGORITHMS:
         raise JwtError(JwtErrorReason.POST_QUANTUM, "it is signed with ML-DSA, which the doctor cannot verify")
-    if str(header.get("alg")).lower() not in {"ed25519", "ed25519-nkey"}:
+    if str(header.get("alg")).lower() not in ED25519_ALGORITHMS:
         raise JwtError(JwtErrorReason.BAD_HEADER, "alg is not ed25519-nkey: not a JWT of NATS")
 
 

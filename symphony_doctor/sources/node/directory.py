@@ -526,6 +526,7 @@ class NodeReader:
             settings=settings,
             tokens=tokens,
             seeds=parsed.seeds,
+            damaged_seeds=parsed.damaged_seeds,
             ui_port=ui_port,
             written_at=self.files.written_at(path),
             host_names=tuple(host_names),
@@ -576,7 +577,9 @@ class NodeReader:
         }
         for stage, errors in errors_by_stage.items():
             problems += (
-                ConfigProblem(str(error.position), error.message, error.since, error.key, stage, error.lacks)
+                ConfigProblem(
+                    str(error.position), error.message, error.since, error.key, stage, error.lacks, error.until
+                )
                 for error in errors
             )
         return tuple(problems)

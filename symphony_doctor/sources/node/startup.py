@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from symphony_doctor.formats.certificates import pair_flaw
 from symphony_doctor.formats.nats import config as nats_config
 from symphony_doctor.formats.nats.config import Array, Map, Problem, Scalar, Value
-from symphony_doctor.formats.nats.jwt import Jwt, JwtError, decode
+from symphony_doctor.formats.nats.jwt import Jwt, JwtError, decode, is_post_quantum
 from symphony_doctor.formats.tls_files import RawFile, has_certificate, named_files, parse_tls_files
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.tls_files import CERTIFICATE, FILE_SETTINGS, KEY, Condition, TlsFiles
@@ -120,7 +120,7 @@ def _is_operator(text: bytes) -> bool:
     try:
         return decode(text, kind="operator").signature_valid
     except JwtError:
-        return False
+        return is_post_quantum(text)
 
 
 def is_of_another_machine(config: Map, files: FileSystem) -> bool:

@@ -17,6 +17,7 @@ from symphony_doctor.formats.nats import jwt_make
 from symphony_doctor.formats.nats.jwt import decode
 from symphony_doctor.formats.nats.jwt_change import claims_of
 from symphony_doctor.lab.identity import create_identity, create_user_account
+from symphony_doctor.model.configuration import Stage
 from symphony_doctor.safety.gate import Gate
 from symphony_doctor.testing import NOW, changed, healthy, judge, judge_all
 
@@ -75,6 +76,37 @@ def test_another_algorithm_is_still_not_valid(tmp_path):
     tree = Tree(tmp_path)
     tree.write("node2", f"accounts/{tree.user.key}.jwt", with_ml_dsa(tree.user.jwt, "RS256"))
     assert "AC003" in verdict(tree)
+
+
+def test_an_identity_with_ml_dsa_signatures_is_unknown(tmp_path):
+    tree = Tree(tmp_path)
+    identity = tree.identity
+    for name in tree.names:
+        for jwt in (identity.operator_jwt, identity.system.jwt, identity.symphony.jwt):
+            for file in ("nats.config", "symphony.config"):
+                tree.write(name, file, tree.read(name, file).replace(jwt, with_ml_dsa(jwt)))
+        for account in (identity.system, identity.symphony, tree.user):
+            tree.write(name, f"accounts/{account.key}.jwt", with_ml_dsa(account.jwt))
+    assert verdict(tree) == set()
+
+
+@pytest.mark.parametrize(
+    ("setting", "accepting", "refusing"),
+    [
+        ("max_connect_line: 16384", "2.15.4", "2.15.3"),
+        ('allowed_algorithms: ["Ed25519", "ML-DSA-65"]', "2.15.4", "2.14.11"),
+        ('leafnodes { ping_interval: "20s", ping_max: 3 }', "2.14.10", "2.15.2"),
+        ("gateway { ping_max: 3 }", "2.15.3", "2.14.9"),
+        ("tls { verify: optional }", "2.15.4", "2.12.15"),
+    ],
+)
+def test_a_new_setting_is_refused_only_by_earlier_releases(tmp_path, setting, accepting, refusing):
+    tree = Tree(tmp_path)
+    tree.edit("node1", "nats.config", lambda text: f"{text}{setting}\n")
+    problems = tree.cluster(["node1"]).node("node1").nats_config.get().problems
+    parsing = [problem for problem in problems if problem.stage is Stage.PARSING]
+    refusals = [any(problem.concerns(version) for problem in parsing) for version in (accepting, refusing, None)]
+    assert refusals == [False, True, False]
 
 
 class Resolver:

@@ -265,3 +265,18 @@ def test_strict_is_no_remedy_for_a_wrong_type() -> None:
 def test_a_server_that_accepts_the_unknown_field_is_no_warning() -> None:
     old = changed(logged(*repeating(UNKNOWN_FIELD)), "node2", version=Seen("2.11.8", "INFO"))
     assert only("LG005", old).severity is Severity.INFO
+
+
+@pytest.mark.parametrize(
+    ("line", "severity"),
+    [
+        ('level=WARN msg="The license expires in {} days"', Severity.INFO),
+        ('level=ERROR msg="poll of metrics failed: context deadline exceeded" path=/api', Severity.INFO),
+        ('level=WARN msg="Something new went wrong in block {}" component=nats', None),
+        ('level=WARN msg="Filestore [KV_x] something new went wrong in block {}"', None),
+    ],
+)
+def test_lg005_warns_of_the_server_and_only_notes_what_symphony_repeats(line: str, severity: Severity | None) -> None:
+    cluster = logged(*repeating(line))
+    assert only("LG005", cluster).severity is severity
+    assert silent("LG001", cluster)

@@ -53,9 +53,10 @@ _TLS: Final = SettingGroup(
         "ca_file": _PATH,
         **every(
             _FLAG,
-            "insecure verify verify_and_map verify_cert_and_check_known_urls allow_insecure_cipher_suites "
+            "insecure verify_and_map verify_cert_and_check_known_urls allow_insecure_cipher_suites "
             "cert_match_skip_invalid",
         ),
+        "verify": _WORD,
         **every(Shape.CIPHER, "cipher_suites curve_preferences"),
         **every(_DURATION, "timeout handshake_first first immediate"),
         "connection_rate_limit": _NUMBER,
@@ -156,7 +157,8 @@ _GATEWAY: Final = SettingGroup(
         **_DEADLINES,
         "name": _NAME,
         "authorization": _ONLY_TIMEOUT,
-        "connect_retries": _NUMBER,
+        **every(_NUMBER, "connect_retries ping_max"),
+        "ping_interval": _DURATION,
         **every(_FLAG, "connect_backoff reject_unknown reject_unknown_cluster"),
         "gateways": SettingGroup({"name": _NAME, "tls": _TLS, **every(_ADDRESS, "url urls")}),
     }
@@ -184,7 +186,8 @@ _LEAFNODES: Final = SettingGroup(
         **_DEADLINES,
         "authorization": _ONLY_TIMEOUT,
         "remotes": _REMOTE,
-        **every(_DURATION, "reconnect reconnect_delay reconnect_interval dial_timeout"),
+        **every(_DURATION, "reconnect reconnect_delay reconnect_interval dial_timeout ping_interval"),
+        "ping_max": _NUMBER,
         "leafnode_advertise": _ADDRESS,
         **every(_FLAG, "no_advertise isolate_leafnode_interest isolate"),
         **every(Shape.VERSION, "min_version minimum_version"),
@@ -262,8 +265,9 @@ OPTIONS: Final = SettingGroup(
             "logfile_size_limit log_size_limit logfile_max_num log_max_num prof_block_rate max_control_line "
             "max_payload max_pending max_connections max_conn max_traced_msg_len max_subscriptions max_subs "
             "max_sub_tokens max_subscription_tokens ping_max connect_error_reports reconnect_error_reports "
-            "max_closed_clients",
+            "max_closed_clients max_connect_line",
         ),
+        "allowed_algorithms": _NAME,
         **every(_DURATION, "ping_interval lame_duck_duration lame_duck_grace_period"),
         **every(_MAPPINGS, "mappings maps"),
         "accounts": SettingGroup({}, each=_ACCOUNT),

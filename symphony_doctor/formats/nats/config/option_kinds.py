@@ -14,8 +14,15 @@ from typing import Final, TypeAlias
 
 from symphony_doctor.formats.nats import nkey
 from symphony_doctor.formats.nats.config.tree import Array, Map, Scalar, Unknown, Value, one_or_many
-from symphony_doctor.formats.nats.jwt import JwtError, decode
+from symphony_doctor.formats.nats.jwt import (
+    ED25519_ALGORITHMS,
+    POST_QUANTUM_ALGORITHMS,
+    JwtError,
+    decode,
+    is_post_quantum,
+)
 from symphony_doctor.formats.patterns import lazy_pattern
+from symphony_doctor.model.server_versions import ACCEPTS_ML_DSA, ACCEPTS_OPTIONAL_CERTIFICATES, Versions
 
 Expectation: TypeAlias = str | None
 """A description of the expected value; ``None`` if the value is valid."""
@@ -194,7 +201,7 @@ def _jwt(text: str, kind: str) -> Expectation:
     try:
         jwt = decode(text, kind=kind)
     except JwtError as error:
-        return f"a JWT of kind {kind} ({error.detail})"
+        return None if is_post_quantum(text) else f"a JWT of kind {kind} ({error.detail})"
     return None if jwt.signature_valid else f"a JWT of kind {kind} with a valid signature"
 
 
@@ -240,6 +247,20 @@ def _handshake_first(value: Value) -> Expectation:
     words = {"true", "on", "false", "off", "auto", "auto_fallback"}
     is_valid_text = isinstance(content, str) and (content.lower() in words or _DURATION.fullmatch(content))
     return None if is_valid_text else "true, false, auto or a duration in quotes"
+
+
+def _is_optional(value: Value) -> bool:
+    return str(scalar(value)).lower() == "optional"
+
+
+def _verify(value: Value) -> Expectation:
+    return None if _is_optional(value) else _flag(value)
+
+
+def _algorithms(value: Value) -> Expectation:
+    names = [str(scalar(item)) for item in one_or_many(value)]
+    are_known = all(name in POST_QUANTUM_ALGORITHMS or name.lower() in ED25519_ALGORITHMS for name in names)
+    return None if names and are_known else "algorithms such as ed25519-nkey or ML-DSA-44"
 
 
 def _min_version(value: Value) -> Expectation:
@@ -365,7 +386,7 @@ def _texts_by_name(value: Value) -> Expectation:
 _WRITE_TIMEOUT: Final = _one_of("default", "close", "retry")
 
 _TLS: Final[Mapping[str, Kind]] = {
-    "cert_file": _text, "key_file": _text, "ca_file": _text, "insecure": _flag, "verify": _flag,
+    "cert_file": _text, "key_file": _text, "ca_file": _text, "insecure": _flag, "verify": _verify,
     "verify_and_map": _flag, "verify_cert_and_check_known_urls": _flag, "allow_insecure_cipher_suites": _flag,
     "cipher_suites": _each_of(_CIPHERS, "cipher suites"), "curve_preferences": _each_of(_CURVES, "curves"),
     "timeout": _timeout, "connection_rate_limit": _number,
@@ -435,7 +456,7 @@ TOP: Final[Mapping[str, Kind]] = {
     "connect_error_reports": _number, "reconnect_error_reports": _number, "websocket": _map, "ws": _map,
     "mqtt": _map, "server_tags": _text_or_texts, "server_metadata": _texts_by_name, "feature_flags": _map,
     "default_js_domain": _map, "ocsp_cache": _anything, "no_fast_producer_stall": _flag,
-    "max_closed_clients": _number, "proxies": _map,
+    "max_closed_clients": _number, "proxies": _map, "max_connect_line": _number, "allowed_algorithms": _algorithms,
 }  # fmt: skip
 
 _PERMISSIONS: Final[Mapping[str, Kind]] = {
@@ -469,7 +490,7 @@ _GATEWAY: Final[Mapping[str, Kind]] = {
     "name": peer_name, "listen": _listen, "port": _number, "host": _text, "net": _text,
     "authorization": _map, "tls": _map, "advertise": _text, "connect_retries": _number, "connect_backoff": _flag,
     "gateways": _maps, "reject_unknown": _flag, "reject_unknown_cluster": _flag, "write_deadline": _duration,
-    "write_timeout": _WRITE_TIMEOUT,
+    "write_timeout": _WRITE_TIMEOUT, "ping_interval": _duration, "ping_max": _number,
 }  # fmt: skip
 
 _LEAFNODES: Final[Mapping[str, Kind]] = {
@@ -477,7 +498,7 @@ _LEAFNODES: Final[Mapping[str, Kind]] = {
     "reconnect": _duration, "reconnect_delay": _duration, "reconnect_interval": _duration, "dial_timeout": _duration,
     "tls": _map, "leafnode_advertise": _text, "advertise": _text, "no_advertise": _flag, "min_version": _leaf_version,
     "minimum_version": _leaf_version, "compression": _compression, "isolate_leafnode_interest": _flag, "isolate": _flag,
-    "write_deadline": _duration, "write_timeout": _WRITE_TIMEOUT,
+    "write_deadline": _duration, "write_timeout": _WRITE_TIMEOUT, "ping_interval": _duration, "ping_max": _number,
 }  # fmt: skip
 
 _REMOTE: Final[Mapping[str, Kind]] = {
@@ -565,6 +586,15 @@ def block_of(outer: Mapping[str, Kind], name: str) -> Mapping[str, Kind] | None:
         if table is outer:
             return inner_blocks.get(name)
     return None
+
+
+def accepting_versions(block: Mapping[str, Kind], name: str, value: Value) -> Versions | None:
+    """Return the versions that accept a valid setting of a block, if only the latest releases do."""
+    if block is TOP and name in {"max_connect_line", "allowed_algorithms"}:
+        return ACCEPTS_ML_DSA
+    is_ping_of_link = (block is _GATEWAY or block is _LEAFNODES) and name in {"ping_interval", "ping_max"}
+    is_optional_certificate = block is _TLS and name == "verify" and _is_optional(value)
+    return ACCEPTS_OPTIONAL_CERTIFICATES if is_ping_of_link or is_optional_certificate else None
 
 
 RESOLVERS: Final = frozenset({"resolver", "account_resolver", "accounts_resolver"})

@@ -14,6 +14,7 @@ from symphony_doctor.formats.nats.config.option_kinds import (
     RESOLVERS,
     TOP,
     Kind,
+    accepting_versions,
     account_jwt,
     block_of,
     peer_name,
@@ -41,6 +42,8 @@ class Problem(Struct, frozen=True):
     since: str = ""
     key: str = ""
     lacks: str = ""
+    until: tuple[str, ...] = ()
+    """the first release of each series that accepts it, where newer ones do"""
 
 
 def problems(config: Map) -> tuple[Problem, ...]:
@@ -71,6 +74,9 @@ def _check_block(block: Map, kinds: Mapping[str, Kind]) -> Iterator[Problem]:
         if kind is not None:
             # ``block_of`` gives the allowed keys inside this entry, if it is a block
             yield from _check_entry(entry, name, kind, block_of(kinds, name))
+            if versions := accepting_versions(kinds, name, entry.value):
+                message = f"{name}: this setting needs NATS {' or '.join(versions.since)}"
+                yield Problem(entry.position, message, until=versions.since)
         elif entry.referenced:
             continue  # the key defines a variable, and so can have any name
         elif entry.key.startswith("\ufeff"):
