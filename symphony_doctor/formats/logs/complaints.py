@@ -9,6 +9,7 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
+from symphony_doctor.formats.logs.lines import LogLine
 from symphony_doctor.formats.patterns import lazy_pattern
 
 HARMLESS: Final = (
@@ -70,8 +71,9 @@ LEVEL_FRAGMENTS: Final = ("WRN", "WARN", "ERR", "level=warn", "level=error", '":
 """One of these is in each line with the level of a warning or an error."""
 
 _OF_SERVER: Final = lazy_pattern(
-    r"\[(?:WRN|ERR)\]|JetStream|RAFT|Filestore|Resolver| > | - [a-z]{1,4}id(?:_ws)?:|(?i:\bnats\b)"
+    r"[\d\]] \[(?:WRN|ERR)\] |JetStream|RAFT|Filestore|Resolver| > | - [a-z]{1,4}id(?:_ws)?:"
 )
+"""The server's own format, in which the level follows the process or the time, and words of its messages."""
 
 _MAX_LEVEL_OFFSET: Final = 200
 _LEVEL: Final = lazy_pattern(
@@ -118,12 +120,12 @@ def read_complaint(line: str) -> tuple[str, str] | None:
     return text[:message_start], CLIENT_DATA.sub("…", message, 1)
 
 
-def is_of_server(line: str) -> bool:
+def is_of_server(line: LogLine) -> bool:
     """Tell whether the embedded server has written a warning or an error, and not Symphony itself.
 
     Symphony may pass the server's lines on in a format of its own. Such a line is known only by its words.
     """
-    return _OF_SERVER.search(line, 0, _MAX_MESSAGE_CHARACTERS) is not None
+    return line.names_nats or _OF_SERVER.search(line.message, 0, _MAX_MESSAGE_CHARACTERS) is not None
 
 
 def _text_of_warning_or_error(line: str) -> str:

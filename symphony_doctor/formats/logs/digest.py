@@ -403,7 +403,7 @@ class LogDigest:
         connection, message = complaint
         service = self._service(line)
         # use only this line's timestamp: a borrowed one would make old lines look recent
-        service.tallies.add(connection, message, line.at, where, is_of_server=is_of_server(line.message))
+        service.tallies.add(connection, message, line.at, where, is_of_server=is_of_server(line))
         _notice_refusal(service, connection, message)
 
     def _count_known_complaint(

@@ -16,6 +16,7 @@ from itertools import chain
 from typing import Any, Final
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from symphony_doctor.formats.json_places import json_or_none
 from symphony_doctor.formats.logs.wrappers import TIME_KEYS, join_fields, unwrap
@@ -32,6 +33,8 @@ class LogLine(Struct, frozen=True):
     host: str
     at: float | None
     message: str
+    names_nats: bool = False
+    """it has the word nats anywhere, such as in a field that is not part of the message"""
 
 
 class LogClock(Struct, frozen=True):
@@ -106,9 +109,11 @@ def read_line(raw: bytes, clock: LogClock) -> LogLine:
         host = prefix["host"] or ""
         text = text[prefix.end() :]
     json_line = _read_json_line(text, clock) if text.startswith("{") else None
-    if json_line is not None:
-        return LogLine(service or json_line.service, host or json_line.host, json_line.at, json_line.message)
-    return _read_text_line(text, service, host, clock)
+    if json_line is None:
+        line = _read_text_line(text, service, host, clock)
+    else:
+        line = LogLine(service or json_line.service, host or json_line.host, json_line.at, json_line.message)
+    return replace(line, names_nats="nats" in text.lower())
 
 
 def _read_text_line(text: str, service: str, host: str, clock: LogClock) -> LogLine:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
@@ -10,6 +11,8 @@ from msgspec.structs import replace
 
 from symphony_doctor.diagnosis.engine.diagnose import diagnose
 from symphony_doctor.formats.logs.complaints import HARMLESS
+from symphony_doctor.formats.logs.digest import LogDigest
+from symphony_doctor.formats.logs.lines import LogClock
 from symphony_doctor.model.cluster import ONE_SAMPLE, Cluster, Kind
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.finding import Severity, Subject
@@ -277,6 +280,10 @@ def test_a_server_that_accepts_the_unknown_field_is_no_warning() -> None:
     ],
 )
 def test_lg005_warns_of_the_server_and_only_notes_what_symphony_repeats(line: str, severity: Severity | None) -> None:
-    cluster = logged(*repeating(line))
+    digest = LogDigest("journal", lambda text: text)
+    digest.begin("journal", 0, LogClock(UTC))
+    for ago, text in repeating(line):
+        digest.feed(f"time={datetime.fromtimestamp(NOW - ago, UTC).isoformat()} {text}\n".encode())
+    cluster = changed(healthy(), "node2", log=Seen(digest.result(truncated=False), "journal"))
     assert only("LG005", cluster).severity is severity
     assert silent("LG001", cluster)
