@@ -230,7 +230,9 @@ def _route_port(config: NatsConfig) -> int | None:
 def _problems_of(text: str) -> tuple[Problem, ...]:
     """Return what a server objects to in a file. An operator JWT in a further file is not judged."""
     config = parse_without_includes(text, NATS)
-    return (*problems(config), *start_problems(config, operators_of(config, lambda _: None)))
+    # a setting that only the latest releases accept is not damage
+    refused = (problem for problem in problems(config) if not problem.until)
+    return (*refused, *start_problems(config, operators_of(config, lambda _: None)))
 
 
 def _keys(text: str, block: Path) -> list[str]:
