@@ -23,7 +23,7 @@ The fault is taken back before the repair. A false alarm counts in the first ste
 in later ones. No screen may show a secret or a traceback.
 
 If symphony.config has no seed as such, but only in an encoding or in another file, `fix` may refuse. That is counted
-apart if the bucket is unchanged, and the screen says that access is missing.
+apart if the bucket is unchanged, the status is not 0, and the screen says that access is missing.
 
 Each part of a draw has its own random generator, so a new option changes no other. Keys differ in each cluster.
 

@@ -22,7 +22,7 @@ from .trial import try_seed
 
 
 @pytest.mark.cluster
-@pytest.mark.parametrize("seed", [1, 2])
+@pytest.mark.parametrize("seed", [99, 486])
 def test_the_doctor_passes_on_a_generated_symphony(seed: int, tmp_path: Path) -> None:
     result = try_seed(seed, tmp_path, tmp_path / "screens", program.PROGRAM)
     assert (result.unfinished, result.failures) == ("", []), (tmp_path / "screens/screens.txt").read_text()
