@@ -23,6 +23,7 @@ from symphony_doctor.model.log import (
     QUOTA,
     ROUTE_ENDED,
     SLOW_CLIENT,
+    START_FAILED,
     FatalReason,
     LogEvent,
     LogKind,
@@ -489,6 +490,13 @@ _STREAM: Final = r"'([^']{1,255} > [^']{1,510})'"
 _STREAM_FILES: Final = r"Filestore \[(?!_meta_\]|[SC]-R\d{1,2}[FM]-)([^\]\s]{1,255})\]"
 """Excludes the logs of Raft groups, which the server keeps like streams."""
 
+_START_FAILURES: Final = (
+    "Failed at step ", "Failed to load environment files", "Control process exited", "start operation timed out",
+    "start-pre operation timed out", "Start request repeated too quickly", "Dependency failed for ",
+    "Assertion failed for ", "unmet condition check",
+)  # fmt: skip
+"""Why systemd has not started a unit, in the words of its job.c, service.c, unit.c and execute.c."""
+
 MESSAGES: Final = (
     MessageRule(LogKind.STALLED, ("Readloop processing time",), on_routes=True),
     MessageRule(_slow_request, (" took too long: ",), on_routes=True),
@@ -557,6 +565,7 @@ MESSAGES: Final = (
     MessageRule(None, (", will be DISABLED",), "JetStream out of ", history=EntryKind.JETSTREAM_DISABLED),
     MessageRule(None, ("Suppressed ",), r"\d messages from \S*(?i:symphony(?!-doctor)|nats)",
                 history=EntryKind.SUPPRESSED),
+    MessageRule(START_FAILED, _START_FAILURES, f"({'|'.join(_START_FAILURES)})"),
     MessageRule(None, ("Main process exited",), history=_exit_fact),
     MessageRule(None, ("Stopping ",), r"^Stopping (?i:symphony)(?!-doctor)", history=EntryKind.STOPPED),
     MessageRule(None, ("Killed process ",), r"ut of memory: Killed process \d+ \((?:symphony(?!-doc)|nats-server)",
