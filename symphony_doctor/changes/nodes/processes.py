@@ -36,9 +36,9 @@ _OWN_FILE_SIZE: Final = (
 
 _JOURNAL: Final = (
     'count=$1; show() { journalctl -q --no-pager -o cat -n "$count" "$@" 2>/dev/null | tail -n "$count" | grep .; }; '
-    '{ [ -n "$2" ] && show "_SYSTEMD_INVOCATION_ID=$2"; } || show "UNIT=$3" || :'
+    'show "$2" || show -u "$3" || :'
 )
-"""Prints the last lines of one run of a unit. Without that run, they are systemd's own lines about the unit."""
+"""Prints the last lines that match $2, such as one run of a unit. Without any, they are those of the unit $3."""
 
 
 class ServerResources(Struct, frozen=True):
@@ -182,8 +182,11 @@ class Launch(Struct, frozen=True):
                 output += await self.shell.run(script, self.log_file, what="read its log", seconds=_LOG_SECONDS)
             if unit := await unit_state(self.shell):
                 invocation = unit.get("InvocationID", "")
-                new_invocation = "" if invocation == self.former_invocation else invocation
-                arguments = (str(_LAST_LINES), new_invocation, unit.get("Id", ""))
+                name = unit.get("Id", "")
+                # if systemd has refused the start, only its own lines are new
+                is_refused = bool(invocation) and invocation == self.former_invocation
+                match = f"UNIT={name}" if is_refused else f"_SYSTEMD_INVOCATION_ID={invocation}"
+                arguments = (str(_LAST_LINES), match, name)
                 output += await self.shell.run(_JOURNAL, *arguments, what="read its journal", seconds=_LOG_SECONDS)
         return output.decode("utf-8", "replace")
 

@@ -86,7 +86,9 @@ def _has_lost_program_file(process: Process, machine: Machine) -> bool:
     path = process.words[0]
     executable = machine.files.entry(link)
     # an upgrade can also rename the former file, or switch a symbolic link
-    leads_elsewhere = path.startswith("/") and not machine.is_same(link, process.sees(path))
+    is_other_file = path.startswith("/") and not machine.is_same(link, process.sees(path))
+    # a script can start the server under its own name
+    leads_elsewhere = is_other_file and not machine.is_script(path)
     if executable is None or not executable.target:
         return False  # this user may not inspect the process
     return executable.target.endswith(" (deleted)") or (leads_elsewhere and executable.target != path)

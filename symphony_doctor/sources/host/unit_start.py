@@ -63,7 +63,7 @@ def unit_start_of(
         return None
     line = settings.last("ExecStart")
     command = expand_variables(command_of(line), _environment(unit, variables_in(line), machine))
-    is_partial = not machine.sees_all_processes() or not _is_plain(unit, command, machine)
+    is_partial = not machine.sees_all_processes() or not _is_plain(unit, command, processes, machine)
     declared = _invocation(command, unit.working_directory or "/", settings.last("User") or "root", machine)
     if is_partial:
         declared = _certain_part(declared, command_of(line), machine)
@@ -105,7 +105,7 @@ def _environment(unit: SymphonyUnit, needed: Collection[str], machine: Machine) 
     return {**environment_in(machine.output_of("systemctl", "show-environment")), **unit.environment}
 
 
-def _is_plain(unit: SymphonyUnit, command: Sequence[str], machine: Machine) -> bool:
+def _is_plain(unit: SymphonyUnit, command: Sequence[str], processes: Sequence[Process], machine: Machine) -> bool:
     """Tell whether the server gets ``command`` as it stands, with the host's paths and the unit's variables."""
     settings = unit.settings
     if settings.last("LoadState") in {"masked", "not-found"} or any(map(settings.last, _NOT_PLAIN)):
@@ -124,8 +124,11 @@ def _is_plain(unit: SymphonyUnit, command: Sequence[str], machine: Machine) -> b
         return False
     if not command or machine.is_absent(command[0]):
         return True
-    # a wrapper can change the user, the directory, the arguments and the variables, whatever its name is
-    return is_server(command[0]) and not machine.is_script(command[0])
+    # a wrapper can change the user, the directory, the arguments and the variables
+    if machine.is_script(command[0]):
+        starts_other_program = any(process.command[0] != command[0] for process in processes)
+        return unit.program == "symphony" and not starts_other_program
+    return is_server(command[0])
 
 
 def _certain_part(declared: Invocation, written: Sequence[str], machine: Machine) -> Invocation:

@@ -81,3 +81,10 @@ def test_an_upgrade_under_a_running_server_is_seen(change: str, tmp_path: Path, 
         assert not instance(tmp_path).is_program_replaced
         subprocess.run(["/bin/sh", "-ec", change], cwd=tmp_path, check=True)
         assert instance(tmp_path).is_program_replaced is is_replaced
+
+
+def test_a_script_that_gives_the_server_its_name_is_not_another_program(tmp_path: Path) -> None:
+    with running(tmp_path):
+        (tmp_path / "symphony").unlink()
+        (tmp_path / "symphony").write_text("#!/bin/bash\nexec -a $0 ./release\n")
+        assert not instance(tmp_path).is_program_replaced

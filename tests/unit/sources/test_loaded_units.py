@@ -207,6 +207,13 @@ def test_of_a_wrapper_only_the_start_by_systemd_is_judged(host):
     assert "not executable" in host.faults()[0].problem
 
 
+def test_a_script_named_symphony_is_the_server_unless_it_has_started_another(host):
+    host.write("/usr/bin/symphony", "#!/usr/bin/python3\n")
+    assert not host.instance().start.is_partial
+    host.runs(COMMAND.replace("/usr/bin", "/opt/release"))
+    assert host.instance().start.is_partial
+
+
 def test_an_unchanged_unit_proves_what_the_doctor_cannot_see(host):
     host.has_loaded(EnvironmentFiles="/run/secrets/made-for-each-start (ignore_errors=no)")
     assert host.faults()
