@@ -1,6 +1,7 @@
 """`credentials` waits for a replica that one sample shows as behind, before it refuses a restart."""
 
 import asyncio
+from types import SimpleNamespace
 
 import pytest
 from msgspec.structs import replace
@@ -24,6 +25,7 @@ class Session:
     """It sees the next of some clusters each time that it waits."""
 
     access = shells = None
+    dialogue = SimpleNamespace(can_ask=False)
 
     def __init__(self, *clusters):
         self.cluster, *self.later = clusters
@@ -39,14 +41,16 @@ BEHIND = with_streams(HEALTHY, behind)
 
 @pytest.mark.parametrize(("later", "expected"), [(HEALTHY, PUSH_ONLY), (BEHIND, REFUSAL)])
 def test_a_later_sample_decides(later, expected, monkeypatch):
-    monkeypatch.setattr(credentials, "plan_key", lambda cluster, *_: REFUSAL if cluster is BEHIND else PUSH_ONLY)
+    monkeypatch.setattr(
+        credentials, "plan_key", lambda cluster, *_, **_options: REFUSAL if cluster is BEHIND else PUSH_ONLY
+    )
     session = Session(BEHIND, later)
     assert asyncio.run(credentials.plan_key_after_catch_up(session)) == expected
     assert session.later == []
 
 
 def test_another_refusal_comes_at_once(monkeypatch):
-    monkeypatch.setattr(credentials, "plan_key", lambda *_: REFUSAL)
+    monkeypatch.setattr(credentials, "plan_key", lambda *_, **_options: REFUSAL)
     session = Session(HEALTHY, HEALTHY)
     assert asyncio.run(credentials.plan_key_after_catch_up(session)) == REFUSAL
     assert session.later == [HEALTHY]
