@@ -16,6 +16,9 @@ from symphony_doctor.model.finding import Causes
 UNNUMBERED: Final = "STEP"
 """Stands for the step id in the name of a backup. Planned steps are compared, so they cannot contain the id."""
 
+ANY_FINDING: Final = ""
+"""Stands for the ID of a finding where earlier attempts are listed by it, for the remedies that have done harm."""
+
 MAX_SUSPENSION_SECONDS: Final = 2 * timing.ELECTION
 """How long an empty voter is suspended at most: for the elections, and as long again for resuming the other servers."""
 

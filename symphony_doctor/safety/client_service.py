@@ -35,6 +35,13 @@ def failed_nodes(before: Cluster, now: Cluster) -> dict[str, str]:
     return failures
 
 
+def serving_nodes(cluster: Cluster) -> set[str]:
+    """Return the nodes that are working parts of a cluster with a quorum, or the one server that is up alone."""
+    gate = Gate(cluster)
+    nodes_up = (node for node in cluster.nodes if node.is_up)
+    return {node.name for node in nodes_up if cluster.size == 1 or _serves_with_quorum(gate, node)}
+
+
 def _is_cut_off(gate: Gate, node: Node) -> bool:
     """Tell whether a node is up but not part of the working cluster. False without a quorum, when all nodes look so."""
     return node.is_up and gate.has_quorum and not gate.serves((node.name,))

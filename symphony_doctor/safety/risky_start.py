@@ -61,6 +61,16 @@ class LastRun(Struct, frozen=True):
             was_standalone=isinstance(node.greeting, Seen) and not node.greeting.value.cluster,
         )
 
+    def has_data_of(self, other: LastRun) -> bool:
+        """Tell whether two runs of a server serve the same streams: as the same peer, and from the same store."""
+        values = (
+            (self.server_name, other.server_name),
+            (self.system_account, other.system_account),
+            (self.store, other.store),
+        )
+        is_changed = any(_is_known_to_change(own, others) for own, others in values)
+        return not is_changed and self.was_standalone == other.was_standalone
+
 
 def _text(evidence: Seen[str] | Missing) -> str:
     return evidence.value if isinstance(evidence, Seen) else ""

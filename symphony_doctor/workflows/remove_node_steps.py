@@ -20,7 +20,7 @@ from symphony_doctor.changes.session.restarter import Restarter, in_order
 from symphony_doctor.changes.session.runner.checklist import Checklist
 from symphony_doctor.changes.session.runner.node_steps import RestartNode
 from symphony_doctor.changes.session.runner.runner import PlanFailed, Runner
-from symphony_doctor.changes.session.runner.step import ChangeStep, ChecklistLine, RollbackLine, Setback
+from symphony_doctor.changes.session.runner.step import ChangeStep, ChecklistLine, RollbackLine
 from symphony_doctor.changes.session.session import ChangeSession, ConfirmedChange
 from symphony_doctor.common.polling import poll
 from symphony_doctor.model.action import Action, ActionStep, Refusal, RepairFailed, RepairRefused
@@ -296,7 +296,7 @@ class StopLeavingNode(_RemovalStep):
         state.manual_steps.append(f"Scale down now, and keep the claim of {name}. {SAME_IN_CHART}:\n{command}")
         return self.result(StepVerdict.LEFT_OUT)
 
-    async def undo(self, change: ConfirmedChange, setback: Setback) -> Sequence[RollbackLine]:  # noqa: ARG002 - the start undoes it
+    async def undo(self, change: ConfirmedChange) -> Sequence[RollbackLine]:  # noqa: ARG002 - the start undoes it
         """Drop the proof that the others have all data, because the runner starts the node again."""
         self._state.note(f"start {self.where} again", is_emptied=False)
         return ()

@@ -21,7 +21,7 @@ from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.gather import observe
 
 _PHASES_WITHOUT_CHANGE = frozenset(
-    {journals.PLANNED, journals.REFUSED, journals.ADDED, journals.REMOVED, journals.INEFFECTIVE}
+    {journals.PLANNED, journals.REFUSED, journals.ADDED, journals.REMOVED, journals.INEFFECTIVE, journals.HARMFUL}
 )
 
 

@@ -9,9 +9,10 @@ from msgspec.structs import replace
 from symphony_doctor.changes.nodes.shell import NodeShell
 from symphony_doctor.changes.session.dialogue import Dialogue
 from symphony_doctor.model.action import Action, ActionStep, Refusal
-from symphony_doctor.model.finding import Finding, Remedy, Risk, Severity, Subject
+from symphony_doctor.model.evidence import Missing, Reason
+from symphony_doctor.model.finding import Finding, Gap, Remedy, Risk, Severity, Subject
 from symphony_doctor.model.plan import PlannedStep, StepOutcome, StepVerdict
-from symphony_doctor.model.report import ReportedFinding
+from symphony_doctor.model.report import CheckResult, CheckStatus, ReportedFinding
 from symphony_doctor.model.steps import Start
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.testing import changed, healthy
@@ -32,7 +33,7 @@ def found(code, severity=Severity.ERROR, *, is_choice=False):
 def repair(tmp_path, monkeypatch):
     """Return a function that repairs findings at a terminal, and returns the screen and the repaired codes.
 
-    The repair of BB001 is refused while AA001 exists. The ``hidden`` findings appear after the first repair.
+    The repair of BB001 is refused while AA001 exists. The ``hidden`` findings lack evidence before a repair.
     """
     monkeypatch.setattr(sys.stdin, "isatty", lambda: True)
     monkeypatch.setattr(Dialogue, "ask", lambda dialogue, question: dialogue.out(question) or "y")
@@ -43,8 +44,10 @@ def repair(tmp_path, monkeypatch):
         def look():
             visible = (*findings, *hidden) if repaired else findings
             remaining = tuple(each for each in visible if each.code not in repaired)
+            gaps = () if repaired else (Gap("node1", Missing.of(Reason.TIMED_OUT)),)
+            results = tuple(CheckResult(each.code, "x", CheckStatus.SKIPPED, "", 0, "", gaps=gaps) for each in hidden)
             # each reading gives a new snapshot
-            return replace(NO_FINDINGS, findings=remaining), replace(healthy())
+            return replace(NO_FINDINGS, findings=remaining, results=results), replace(healthy())
 
         def plan(parameters, _cluster):
             code = parameters["code"]

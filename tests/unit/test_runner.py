@@ -58,14 +58,14 @@ class Step(ChangeStep):
         self.title = self.where = title
         self.is_final = is_final
         self.work = work
-        self.setbacks = []
+        self.undo_count = 0
 
     async def apply(self, change):
         if self.work is not None:
             await self.work(change)
 
-    async def undo(self, _change, setback):
-        self.setbacks.append(setback)
+    async def undo(self, _change):
+        self.undo_count += 1
         return [RollbackLine(f"undone: {self.title}")]
 
 
@@ -120,7 +120,7 @@ def test_nothing_before_a_final_step_is_undone_and_its_node_stays_stopped(tmp_pa
     steps = [Step("Stop", stop_node2), Step("Remove", retire, is_final=True), Step("Wait", fail)]
     with pytest.raises(PlanFailed):
         nodes.run(*steps)
-    assert ([len(step.setbacks) for step in steps], nodes.down) == ([0, 0, 1], ["node2"])
+    assert ([step.undo_count for step in steps], nodes.down) == ([0, 0, 1], ["node2"])
 
 
 def test_a_plan_goes_back_if_its_steps_succeed_but_clients_can_do_less(tmp_path):
@@ -129,7 +129,7 @@ def test_a_plan_goes_back_if_its_steps_succeed_but_clients_can_do_less(tmp_path)
     with pytest.raises(PlanFailed) as failure:
         nodes.run(step)
     assert isinstance(failure.value.cause, ServiceLost)
-    assert (step.setbacks[0].restorable_nodes, nodes.down) == ({"node2"}, [])
+    assert (step.undo_count, nodes.down) == (1, [])
 
 
 def test_a_node_that_fails_by_itself_is_neither_blamed_on_the_plan_nor_started(tmp_path):
@@ -139,7 +139,7 @@ def test_a_node_that_fails_by_itself_is_neither_blamed_on_the_plan_nor_started(t
 
     nodes = Nodes(tmp_path)
     nodes.run(step := Step("Edit", crash))
-    assert (step.setbacks, nodes.down) == ([], ["node3"])
+    assert (step.undo_count, nodes.down) == (0, ["node3"])
 
 
 def test_only_evidence_counts_as_a_loss_of_service():

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Awaitable, Callable, Mapping
 from pathlib import Path
 from typing import Any, Final
@@ -66,27 +67,31 @@ async def _undo_update(target: RequestTarget, before: Mapping[str, Any]) -> str:
     # ``target.values`` are the settings that the update has made
     if changed_keys := settings_changed(current, target.values):
         raise RepairRefused(f"{', '.join(changed_keys)} changed after the repair")
-    for key, lowest_safe_limit in _lowest_safe_limits(info, current).items():
-        former_limit = before.get(key) or 0
-        # a limit of 0 or less means unlimited
-        if 0 < former_limit < lowest_safe_limit:
-            raise RepairRefused(f"the former {key} can delete messages. Lower it by hand if you accept that")
+    require_no_deletion(info, before)
     # write the present settings to the journal, before they are changed
     target.began(current)
     await target.client.update_stream({**info.config, **before})
     return f"restored {', '.join(before)}"
 
 
-def _lowest_safe_limits(info: StreamInfo, current: Mapping[str, Any]) -> dict[str, int]:
-    """Return how far each limit of a stream can be lowered without deleting messages. A server enforces it at once.
+def require_no_deletion(info: StreamInfo, former_settings: Mapping[str, Any]) -> None:
+    """Raise ``RepairRefused`` if a stream could lose messages when it gets its ``former_settings`` back.
 
-    The limits on messages and bytes can go down to what the stream contains. The ages of its messages and their counts
-    per subject are unknown, so those limits must keep their ``current`` values unless the stream is empty.
+    A server enforces a limit at once. The limits on messages and bytes can go down to what the stream contains. The
+    ages of its messages and their counts per subject are unknown, so those limits can go down only if it is empty.
     """
-    limits = {"max_msgs": info.state.messages, "max_bytes": info.state.bytes}
+    lowest_safe_limits: dict[str, float] = {"max_msgs": info.state.messages, "max_bytes": info.state.bytes}
     if info.state.messages:
-        limits |= {key: current.get(key) or 0 for key in ("max_age", "max_msgs_per_subject")}
-    return limits
+        lowest_safe_limits |= {key: _limit(info.config, key) for key in ("max_age", "max_msgs_per_subject")}
+    for key, lowest_safe_limit in lowest_safe_limits.items():
+        if _limit(former_settings, key) < lowest_safe_limit:
+            raise RepairRefused(f"the former {key} can delete messages. Lower it by hand if you accept that")
+
+
+def _limit(settings: Mapping[str, Any], key: str) -> float:
+    """Return a limit of a stream. For a server, 0 or less means unlimited."""
+    limit: int = settings.get(key) or 0
+    return limit if limit > 0 else math.inf
 
 
 async def _step_down(target: RequestTarget, info: StreamInfo) -> str:

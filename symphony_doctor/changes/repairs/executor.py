@@ -22,7 +22,7 @@ from symphony_doctor.changes.repairs.actions.procedure import steps_in
 from symphony_doctor.changes.repairs.batching import merge_access, scaled_at_once
 from symphony_doctor.changes.repairs.plan import is_same_step, lack_of_room, repair_of
 from symphony_doctor.changes.repairs.scaling_guard import ScalingAudit, ScalingGuard
-from symphony_doctor.changes.repairs.step_io import Compose, Join, Remove, Restore, SavedFiles, StepIO
+from symphony_doctor.changes.repairs.step_io import Compose, Join, Remove, Restore, SavedFiles, StepHarmful, StepIO
 from symphony_doctor.changes.repairs.verification import UnverifiedStep, has_unread_files, verify_batch
 from symphony_doctor.changes.session import journal as journals
 from symphony_doctor.changes.session.access import USER_LIFETIME_SECONDS, RepairAccess
@@ -177,6 +177,7 @@ class Executor(Struct, frozen=True):
     restore: Restore | None = None
     remove: Remove | None = None
     saved_files: SavedFiles | None = None
+    io_class: type[StepIO] = StepIO
 
     @property
     def session(self) -> ChangeSession:
@@ -448,7 +449,7 @@ class Executor(Struct, frozen=True):
         if isinstance(error, RepairUncertain):
             message += "; it is unknown whether the change was made"
         self._write_journal(journals.FAILED, (planned, message))
-        return UnverifiedStep(planned, message, has_failed=True)
+        return UnverifiedStep(planned, message, has_failed=True, is_harmful=isinstance(error, StepHarmful))
 
     def _refuse(self, planned: PlannedStep, message: str) -> StepOutcome:
         """Write the refusal of a step to the journal, and return it as an outcome."""
@@ -605,7 +606,7 @@ class Executor(Struct, frozen=True):
         only some actions call, such as the one that joins nodes to a cluster.
         """
         action = self.actions[record.template.action]
-        return StepIO(
+        return self.io_class(
             client,
             self.change,
             self.repair_access,

@@ -8,7 +8,7 @@ from __future__ import annotations
 import os
 import posixpath
 import time
-from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from pathlib import Path, PurePosixPath
 
 from msgspec.structs import asdict
@@ -50,6 +50,10 @@ SavedFiles = Callable[[str, str, str], Awaitable[Mapping[str, bytes]]]
 """A function that returns the saved configuration files by name. See ``StepIO.saved_identity`` for its arguments."""
 
 
+class StepHarmful(RepairFailed):
+    """A step has failed, and has itself seen that its change does harm."""
+
+
 def shells_with_points(session: ChangeSession) -> list[NodeShell]:
     """Return the nodes that have a restore point, and whose files the doctor can change."""
     stores = {node.name: node.store.value for node in session.cluster.nodes if isinstance(node.store, Seen)}
@@ -68,7 +72,7 @@ async def configuration_like(
     return files_of_nodes[names.index(node)]
 
 
-class _Node(NodeShell, frozen=True, kw_only=True):
+class StepNode(NodeShell, frozen=True, kw_only=True):
     """A node as an action sees it (see ``model.action.NodeControl``)."""
 
     controller: Callable[[str, str], Awaitable[None]]
@@ -156,11 +160,11 @@ class StepIO(ActionRequests):
         """Return the id of the step."""
         return self._record.template.step
 
-    def node(self, name: str) -> _Node:
+    def node(self, name: str) -> StepNode:
         """Return the files and the service of a node."""
         if name not in self._access.shells:
             raise RepairRefused(f"{name} cannot be restarted from here. Use --node for its directory, and --restart")
-        return _Node(**asdict(self._access.shells[name]), controller=self._control)
+        return StepNode(**asdict(self._access.shells[name]), controller=self._control)
 
     async def _control(self, name: str, action: str) -> None:
         """Start, stop or restart a node. One that this step has stopped is not stopped again."""
@@ -176,6 +180,11 @@ class StepIO(ActionRequests):
     def has_failed_to_start(self, name: str) -> bool:
         """Tell whether the last start of a node has failed, or its process has exited, before the node was up."""
         return self.node(name).place.place in self._change.session.launches.failed
+
+    def leave_stopped(self, names: Iterable[str]) -> None:
+        """Keep the runner from starting some nodes when it goes back."""
+        for name in names:
+            self._change.leave_stopped(self.node(name))
 
     async def announce_changes(self, names: Collection[str]) -> None:
         """Note that the step changes the name or the store of some nodes, so that their starts are risky.

@@ -11,15 +11,17 @@ from symphony_doctor.changes.repairs.scaling_guard import ScalingAudit
 from symphony_doctor.changes.session.session import ChangeSession
 from symphony_doctor.model.action import Action, ActionStep
 from symphony_doctor.model.cluster import Cluster
-from symphony_doctor.model.command import doctor_command
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.plan import PlannedStep, StepOutcome, StepVerdict
 from symphony_doctor.model.reason import SLOW_READS
-from symphony_doctor.model.report import CheckStatus, Report, ReportedFinding
+from symphony_doctor.model.report import CheckStatus, Report, ReportedFinding, root_id
 from symphony_doctor.model.steps import Restart
 from symphony_doctor.safety.rollouts import awaiting_rollout
 
 _MAX_LISTED_ERRORS = 3
+
+_PASSING_FACTOR = 2
+"""A new error gets so many times the wait for a repair's effect on top of that wait. Elections end in that time."""
 
 
 class UnverifiedStep(Struct, frozen=True):
@@ -28,6 +30,8 @@ class UnverifiedStep(Struct, frozen=True):
     planned: PlannedStep
     message: str
     has_failed: bool = False
+    is_harmful: bool = False
+    """its error is a harm that its action has seen"""
     audit: ScalingAudit | None = None
     """the comparison of its stream before and after, if the step scaled one"""
     losses: str = ""
@@ -48,22 +52,36 @@ async def verify_batch(
     An outcome depends on whether the step's finding is gone, and whether there are new errors. ``report_before`` and
     ``cluster_before`` are the diagnosis from before the batch, which shows the errors that are not new.
     """
-    new_errors = _NewErrors([applied.planned.step for applied in batch], action, report_before, cluster_before)
+    steps = [applied.planned.step for applied in batch]
+    new_errors = NewErrors(steps, report_before, cluster_before, reveals_faults=action.reveals_faults)
     not_rolled_back = [applied for applied in batch if applied.audit is None or not applied.audit.is_rolled_back]
     await _wait_for_effect(session, not_rolled_back, new_errors, seconds)
+    errors = await new_errors.lasting(session, seconds)
 
-    remaining = {reported.id: reported for reported in session.report.findings}
-    error_titles = _describe_new_errors(remaining.values(), new_errors, session.cluster)
+    remaining_ids = {reported.id for reported in session.report.findings}
+    streams_of_batch = {_stream_of(step) for step in steps}
     outcomes = []
     for applied in batch:
         # a finding also disappears if the files of its node could not be read, which proves no repair
-        is_gone = applied.planned.finding not in remaining and not has_unread_files(applied.planned, session.report)
-        outcomes.append(_outcome_of(applied, action, is_finding_gone=is_gone, new_errors=error_titles))
+        is_gone = applied.planned.finding not in remaining_ids and not has_unread_files(applied.planned, session.report)
+        own_stream = _stream_of(applied.planned.step)
+        own_errors = [error for error in errors if _may_follow_from(error, own_stream, streams_of_batch)]
+        outcomes.append(_outcome_of(applied, is_finding_gone=is_gone, new_errors=own_errors))
     return outcomes
 
 
+def _stream_of(step: ActionStep) -> str:
+    return dict(step.parameters).get("stream", "")
+
+
+def _may_follow_from(error: ReportedFinding, own_stream: str, streams_of_batch: Collection[str]) -> bool:
+    """Tell whether the step for ``own_stream`` can be to blame for an error: not if another step has its stream."""
+    subject = error.finding.subject
+    return subject.kind != "stream" or subject.name == own_stream or subject.name not in streams_of_batch
+
+
 async def _wait_for_effect(
-    session: ChangeSession, steps: Sequence[UnverifiedStep], new_errors: _NewErrors, seconds: float
+    session: ChangeSession, steps: Sequence[UnverifiedStep], new_errors: NewErrors, seconds: float
 ) -> None:
     """Repeat the diagnosis until the findings of these steps are gone and no new error exists, for at most ``seconds``.
 
@@ -72,23 +90,22 @@ async def _wait_for_effect(
     repaired_ids = {applied.planned.finding for applied in steps}
 
     def is_verified(report: Report) -> bool:
-        for reported in report.findings:
-            if new_errors.includes(reported, session.cluster) or reported.id in repaired_ids:
-                return False
-        return True
+        is_repaired = repaired_ids.isdisjoint(reported.id for reported in report.findings)
+        return is_repaired and not new_errors.among(report, session.cluster)
 
     is_waiting_useless = all(applied.planned.step.waits or applied.has_failed for applied in steps)
     await session.wait_for(is_verified, 0.0 if is_waiting_useless else seconds, goal="for the repair to take effect")
 
 
-def _describe_new_errors(findings: Iterable[ReportedFinding], new_errors: _NewErrors, cluster: Cluster) -> str:
-    """Return the codes and titles of the first few findings that are new errors; empty if there are none."""
-    errors = [reported for reported in findings if new_errors.includes(reported, cluster)]
+def describe_errors(errors: Sequence[ReportedFinding]) -> str:
+    """Return the codes and titles of the first few errors."""
     return "; ".join(f"{error.code} {error.finding.title}" for error in errors[:_MAX_LISTED_ERRORS])
 
 
-def _outcome_of(applied: UnverifiedStep, action: Action, *, is_finding_gone: bool, new_errors: str) -> StepOutcome:
-    """Return the outcome of an applied step. ``new_errors`` lists the errors that appeared after it.
+def _outcome_of(
+    applied: UnverifiedStep, *, is_finding_gone: bool, new_errors: Sequence[ReportedFinding]
+) -> StepOutcome:
+    """Return the outcome of an applied step. ``new_errors`` are those that appeared after it.
 
     Harm counts first: data that a started server has deleted, a scaled stream whose audit found differences, or new
     errors. Only without any of these does it matter whether the step has removed its finding.
@@ -100,13 +117,13 @@ def _outcome_of(applied: UnverifiedStep, action: Action, *, is_finding_gone: boo
     if audit is not None and audit.is_rolled_back:
         return StepOutcome(planned, StepVerdict.ROLLED_BACK, audit.message)
     if audit is not None and audit.differences:
-        message = f"{applied.message}; {audit.message}. {_rollback_advice(planned, action)}"
-        return StepOutcome(planned, StepVerdict.WORSE, message, audit.differences)
+        return StepOutcome(planned, StepVerdict.WORSE, f"{applied.message}; {audit.message}", audit.differences)
 
     message = _message_with_clean_audit(applied, is_finding_gone=is_finding_gone)
     if new_errors:
-        advice = _rollback_advice(planned, action)
-        return StepOutcome(planned, StepVerdict.WORSE, f"{message}; new findings: {new_errors}. {advice}")
+        return StepOutcome(planned, StepVerdict.WORSE, f"{message}; new findings: {describe_errors(new_errors)}")
+    if applied.is_harmful:
+        return StepOutcome(planned, StepVerdict.WORSE, message)
     return StepOutcome(planned, _verdict_without_harm(applied, is_finding_gone=is_finding_gone), message)
 
 
@@ -134,12 +151,6 @@ def _verdict_without_harm(applied: UnverifiedStep, *, is_finding_gone: bool) -> 
     return StepVerdict.WRITTEN if needs_restart else StepVerdict.FIXED
 
 
-def _rollback_advice(planned: PlannedStep, action: Action) -> str:
-    if action.undo is None:
-        return f"The step cannot be rolled back: {action.why_no_undo}"
-    return f"To roll it back, run {doctor_command('fix undo', planned.id)}"
-
-
 def has_unread_files(planned: PlannedStep, report: Report) -> bool:
     """Tell whether the files of a step's nodes were not read in time, so that its check could not find the fault."""
     edited_node = dict(planned.step.parameters).get("node", "")
@@ -152,16 +163,18 @@ def has_unread_files(planned: PlannedStep, report: Report) -> bool:
     return False
 
 
-class _NewErrors:
-    """Recognises the errors for which some steps of one action are to blame."""
+class NewErrors:
+    """Recognises the errors for which some steps are to blame."""
 
     def __init__(
-        self, steps: Sequence[ActionStep], action: Action, report_before: Report, cluster_before: Cluster
+        self, steps: Sequence[ActionStep], report_before: Report, cluster_before: Cluster, *, reveals_faults: bool
     ) -> None:
         """Note the facts from before the ``steps`` that can clear them of the blame for a later error."""
+        self._steps = steps
+        self._gaps_before = _gaps_of(report_before)
         self._earlier_ids = {reported.id for reported in report_before.findings}
         self._severities = {result.code: result.severity for result in report_before.results}
-        self._revealed = RevealedFaults(steps, report_before, cluster_before) if action.reveals_faults else None
+        self._revealed = RevealedFaults(steps, report_before, cluster_before) if reveals_faults else None
         """recognises old faults that become visible, if the action brings nodes or stores back"""
         self._nodes_to_restart = _nodes_to_restart_for_accounts(steps)
         """the nodes that have errors until they restart with the changed JWT of an account"""
@@ -169,8 +182,47 @@ class _NewErrors:
         self._nodes_in_rollout = set(awaiting_rollout(cluster_before, restarted_nodes))
         """the nodes that Kubernetes restarts after the steps, because these let a stalled rollout continue"""
 
-    def includes(self, reported: ReportedFinding, cluster: Cluster) -> bool:
-        """Tell whether a finding from the diagnosis after the steps is an error that they have caused."""
+    async def lasting(self, session: ChangeSession, seconds: float) -> list[ReportedFinding]:
+        """Return the new errors of a session's last report that do not pass. ``seconds`` is the wait for an effect."""
+        if self.among(session.report, session.cluster):
+            await session.wait_for(
+                lambda report: not self.among(report, session.cluster),
+                _PASSING_FACTOR * seconds,
+                goal="to see whether a new error passes",
+            )
+        return self.among(session.report, session.cluster)
+
+    def among(self, report: Report, cluster: Cluster) -> list[ReportedFinding]:
+        """Return the findings of a diagnosis after the steps that are errors which they have caused."""
+        by_id = {reported.id: reported for reported in report.findings}
+        closed_gaps = self._gaps_before - _gaps_of(report)
+        errors = []
+        for reported in report.findings:
+            if not self._is_new_error(reported, cluster):
+                continue
+            # its check could not see the fault before, so it can be old
+            was_hidden = any((reported.code, node) in closed_gaps for node in (None, *reported.finding.nodes))
+            root = by_id[root_id(reported, by_id)]
+            if not was_hidden and not self._have_failed_by_themselves(root.finding.nodes, cluster):
+                errors.append(reported)
+        return errors
+
+    def _have_failed_by_themselves(self, names: Collection[str], cluster: Cluster) -> bool:
+        """Tell whether some nodes are down, and no step has touched them. False without nodes.
+
+        A step that neither names a node nor works through a login to NATS can have touched any node.
+        """
+        if not names or not {node.name for node in cluster.nodes if node.is_down}.issuperset(names):
+            return False
+        for step in self._steps:
+            touched_nodes = {dict(step.parameters).get("node"), *step.stops} - {None}
+            may_touch_any_node = not touched_nodes and step.access is None
+            if may_touch_any_node or not touched_nodes.isdisjoint(names):
+                return False
+        return True
+
+    def _is_new_error(self, reported: ReportedFinding, cluster: Cluster) -> bool:
+        """Tell whether a finding is an error that did not exist before the steps, and that no restart is to cure."""
         if self._are_about_to_restart(reported.finding.nodes):
             return False
         # the fault is old, and has only become visible because the steps brought a node or a store back
@@ -200,6 +252,14 @@ class _NewErrors:
         if not reported.finding.explains:
             return reported.severity
         return reported.finding.severity or self._severities.get(reported.code) or reported.severity
+
+
+def _gaps_of(report: Report) -> set[tuple[str, str | None]]:
+    """Return the code of each check that lacks evidence, with the node that lacks it; ``None`` for the cluster."""
+    gaps: set[tuple[str, str | None]] = set()
+    for result in report.results:
+        gaps.update((result.code, gap.node) for gap in result.gaps)
+    return gaps
 
 
 def _nodes_to_restart_for_accounts(steps: Iterable[ActionStep]) -> set[str | None]:

@@ -48,6 +48,8 @@ REMOVED = "removed"
 
 INEFFECTIVE = "ineffective"
 """The only phase of the entry for a remedy whose finding has stayed."""
+HARMFUL = "made worse"
+"""The only phase of the entry for a remedy that has made things worse."""
 
 _MAX_BYTES = 256 * 1024 * 1024
 

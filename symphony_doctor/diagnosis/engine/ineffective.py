@@ -1,4 +1,4 @@
-"""Moves a remedy behind the others if `fix` has applied it in the same circumstances, and its finding has stayed."""
+"""Moves a remedy behind the others if `fix` has applied it in the same circumstances, in vain or with harm."""
 
 from __future__ import annotations
 
@@ -15,13 +15,17 @@ from symphony_doctor.model.finding import Finding, Remedy, Risk
 from symphony_doctor.model.keys import system_account
 from symphony_doctor.model.log import LogKind
 from symphony_doctor.model.lookup import items_of, logged_errors
+from symphony_doctor.model.plan import ANY_FINDING
 from symphony_doctor.model.report import ReportedFinding
-from symphony_doctor.model.steps import ByHand, ReadLog, on_each
+from symphony_doctor.model.steps import ByHand, Doctor, ReadLog, on_each
 from symphony_doctor.model.units import unit_start
 from symphony_doctor.model.words import join_names
 
 Ineffective: TypeAlias = Mapping[str, Mapping[str, str]]
-"""When remedies were applied without effect, in RFC 3339: by the ID of the finding, and then by ``attempt_key``."""
+"""When remedies were applied without effect, in RFC 3339: by the ID of the finding, and then by ``attempt_key``.
+
+Those that have made things worse are under ``ANY_FINDING``.
+"""
 
 _NOT_ERRORS: Final = frozenset({LogKind.META_LEADER, LogKind.OTHER})
 """Elections and closed routes are logged as information."""
@@ -32,7 +36,7 @@ def attempt_key(reported: ReportedFinding, remedy: Remedy, cluster: Cluster) -> 
     effects = [(step.operation.value, step.subject) for step in remedy.procedure if step.operation]
     circumstances = [tuple(_circumstances(node)) for node in _nodes_of(reported, cluster)]
     down = [node.name for node in cluster.nodes if node.is_down]
-    parts = (system_account(cluster), remedy.action, remedy.parameters, effects, circumstances, down)
+    parts = (system_account(cluster), remedy.action or remedy.title, remedy.parameters, effects, circumstances, down)
     return hashlib.sha256(ascii(parts).encode()).hexdigest()[:16]
 
 
@@ -48,11 +52,10 @@ def _circumstances(node: Node) -> Iterator[object]:
     yield node.name
     if isinstance(node.version, Seen):
         yield node.version.value
-    for config in (node.nats_config, node.symphony_config):
-        if isinstance(config, Seen):
-            yield int(config.value.written_at or 0)
+    if isinstance(node.symphony_config, Seen):
+        yield int(node.symphony_config.value.written_at or 0)
     if isinstance(node.nats_config, Seen):
-        yield node.nats_config.value.digest  # it covers included files
+        yield node.nats_config.value.digest  # it covers included files, and an undo gives it its former value
     for entry in items_of(node.certificates):
         # only certificate files count, not the certificates that a running server presents
         if not entry.live and isinstance(entry.certificate, Seen):
@@ -62,31 +65,35 @@ def _circumstances(node: Node) -> Iterator[object]:
 
 
 def with_earlier_attempts(reported: ReportedFinding, cluster: Cluster, ineffective: Ineffective) -> ReportedFinding:
-    """Revise a finding if `fix` has already applied one of its remedies in the same circumstances, without effect.
+    """Revise a finding if `fix` has applied one of its remedies in the same circumstances, in vain or with harm.
 
-    The detail then names the last attempt and the server's last error. Unless that attempt is worth repeating, the
-    untried remedies come first, and the tried ones are left to the operator.
-
-    ``ineffective`` has the failed attempts, by the ID of the finding.
+    The detail then names the last attempt. Unless that attempt is worth repeating, the untried remedies come first,
+    and the tried ones are left to the operator.
     """
-    time_by_attempt = ineffective.get(reported.id)
+    harmful_times = ineffective.get(ANY_FINDING, {})
+    time_by_attempt = {**ineffective.get(reported.id, {}), **harmful_times}
     if not time_by_attempt:
         return reported
     finding = reported.finding
-    # the time is empty for a remedy that was not tried in the present circumstances
-    applied_at = {
-        remedy: time_by_attempt.get(attempt_key(reported, remedy, cluster), "") for remedy in finding.remedies
-    }
-    tried_remedies = [remedy for remedy in finding.remedies if applied_at[remedy]]
+    keys = {remedy: attempt_key(reported, remedy, cluster) for remedy in finding.remedies}
+    tried_remedies = [remedy for remedy in finding.remedies if keys[remedy] in time_by_attempt]
     if not tried_remedies:
         return reported
-    last_tried = max(tried_remedies, key=lambda remedy: applied_at[remedy])
+    harmful_remedies = [remedy for remedy in tried_remedies if keys[remedy] in harmful_times]
+    last_tried = max(harmful_remedies or tried_remedies, key=lambda remedy: time_by_attempt[keys[remedy]])
+    day_and_minute = time_by_attempt[keys[last_tried]][:16].replace("T", " ")
     nodes = _nodes_of(reported, cluster)
-    detail = _detail_with_attempt(finding.detail, last_tried, applied_at[last_tried], nodes)
+    attempt = f"`fix` {_describe(last_tried)} at {day_and_minute} UTC"
+    if harmful_remedies:
+        detail = f"{finding.detail} {attempt}. That made things worse, so it does not repeat it."
+    else:
+        detail = _with_last_error(f"{finding.detail} {attempt}, and this finding stayed.", nodes)
     reported = replace(reported, finding=replace(finding, detail=detail))
-    if _is_worth_repeating(last_tried, nodes):
+    if not harmful_remedies and _is_worth_repeating(last_tried, nodes):
         return reported
-    return reported.with_remedies((*_next_remedies(finding, tried_remedies), *map(_only_by_hand, tried_remedies)))
+    outcome = "made things worse" if harmful_remedies else "did not help"
+    by_hand = (_only_by_hand(remedy, outcome) for remedy in tried_remedies)
+    return reported.with_remedies((*_next_remedies(finding, tried_remedies), *by_hand))
 
 
 def _is_worth_repeating(remedy: Remedy, nodes: Iterable[Node]) -> bool:
@@ -98,16 +105,12 @@ def _is_worth_repeating(remedy: Remedy, nodes: Iterable[Node]) -> bool:
     return all(node.is_down for node in nodes) and any(step.operation for step in remedy.procedure)
 
 
-def _detail_with_attempt(detail: str, remedy: Remedy, applied_at: str, nodes: list[Node]) -> str:
-    """Append to a finding's detail when `fix` applied a remedy, and the last error of the first node that has one."""
-    day_and_minute = applied_at[:16].replace("T", " ")
-    sentences = [detail, f"`fix` {_describe(remedy)} at {day_and_minute} UTC, and this finding stayed."]
+def _with_last_error(detail: str, nodes: list[Node]) -> str:
+    """Append to a finding's detail the last error of the first node that has one, unless the detail quotes it."""
     for node in nodes:
         if error := _last_error(node):
-            if error not in detail:
-                sentences.append(f"The last error of {node.name}: {error}")
-            break
-    return " ".join(sentences)
+            return detail if error in detail else f"{detail} The last error of {node.name}: {error}"
+    return detail
 
 
 def _next_remedies(finding: Finding, tried: list[Remedy]) -> list[Remedy]:
@@ -135,15 +138,17 @@ def _describe(remedy: Remedy) -> str:
     return f"started {nodes}" if Operation.START in operations else f"restarted {nodes}"
 
 
-def _only_by_hand(remedy: Remedy) -> Remedy:
+def _only_by_hand(remedy: Remedy, outcome: str) -> Remedy:
     """Return a copy of a remedy that `fix` does not apply again. An operator can repeat it after removing the cause."""
-    steps = (ByHand(heading="Remove the cause first"), *remedy.procedure)
+    # the remedy of a plugin can print the `fix` command itself
+    manual_steps = (step for step in remedy.procedure if not (isinstance(step, Doctor) and step.command == "fix"))
+    steps = (ByHand(heading="Remove the cause first"), *manual_steps)
     return Remedy(
         remedy.title,
         (),
         remedy.risk,
         procedure=steps,
-        condition="you have removed the cause why it did not help",
+        condition=f"you have removed the cause why it {outcome}",
         preconditions=remedy.preconditions,
         after=remedy.after,
         follow_ups=remedy.follow_ups,

@@ -98,17 +98,17 @@ class PlanDisplay:
         """Note the steps of a confirmed plan, each of which must get a line."""
         self._confirmed_items += self._items(confirmed_plan)
 
-    def close(self, report: Report, awaiting_restart: Collection[str]) -> None:
+    def close(self, report: Report, awaiting_restart: Collection[str], *, is_aborted: bool) -> None:
         """Print a result line for each confirmed step that never ran.
 
-        The step counts as left out if the last ``report`` still has its finding, or if its node is
-        ``awaiting_restart``. Otherwise it was not needed.
+        The step counts as left out if the repair ``is_aborted``, if the last ``report`` still has its finding, or if
+        its node is ``awaiting_restart``. Otherwise it was not needed.
         """
         remaining_ids = {reported.id for reported in report.findings}
         for item in self._confirmed_items:
             if not self._checklist.has(*item.keys) or self._checklist.has_ended(*item.keys):
                 continue
-            is_needed = item.node in awaiting_restart or not remaining_ids.isdisjoint(item.findings)
+            is_needed = is_aborted or item.node in awaiting_restart or not remaining_ids.isdisjoint(item.findings)
             verdict = StepVerdict.LEFT_OUT if is_needed else StepVerdict.NOT_NEEDED
             self._checklist.tick(ChecklistLine(item.keys, ascii_only(item.title), verdict))
 

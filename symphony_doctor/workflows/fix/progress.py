@@ -18,9 +18,10 @@ _UNTOUCHED = frozenset({StepVerdict.REFUSED, StepVerdict.NOT_NEEDED, StepVerdict
 
 
 class Round(Struct, frozen=True):
-    """The report that a round was planned from, the outcomes of its steps, and the nodes that it has restarted."""
+    """The diagnosis that a round was planned from, the outcomes of its steps, and the nodes that it has restarted."""
 
     report: Report
+    cluster: Cluster
     outcomes: tuple[StepOutcome, ...]
     restarted: frozenset[str]
 
@@ -93,13 +94,15 @@ class RepairProgress(Struct):
         for name in nodes_with_new_files(successful_steps(outcomes)):
             self.servers_with_old_files[name] = server_id(cluster_before, name)
 
-    def note_round(self, report: Report, outcomes: Sequence[StepOutcome], restarted: Collection[str]) -> None:
+    def note_round(
+        self, report: Report, cluster: Cluster, outcomes: Sequence[StepOutcome], restarted: Collection[str]
+    ) -> None:
         """Remember which restarts and steps for the findings of a report the next rounds must not repeat.
 
         Each ``restarted`` node counts as tried for every root finding. After a restart, only the successful steps count
         as tried. Without one, all steps do, except those that need a new plan.
         """
-        self.rounds.append(Round(report, tuple(outcomes), frozenset(restarted)))
+        self.rounds.append(Round(report, cluster, tuple(outcomes), frozenset(restarted)))
         self._update_outcomes(outcomes)
         if restarted:
             self._note_restarts(report, restarted)
@@ -113,6 +116,13 @@ class RepairProgress(Struct):
         """Replace the noted outcomes of some steps by newer ones, because a rollback can have undone a step since."""
         newest = {outcome.planned.id: outcome for outcome in outcomes}
         self.outcomes = [newest.get(outcome.planned.id, outcome) for outcome in self.outcomes]
+
+    def note_undone(self, outcomes: Sequence[StepOutcome]) -> None:
+        """Remember the steps that were taken back. No restart is due for their edits."""
+        self._update_outcomes(outcomes)
+        edited_nodes = nodes_with_new_files(successful_steps(self.outcomes))
+        for name in nodes_with_new_files(outcome.planned for outcome in outcomes) - edited_nodes:
+            self.servers_with_old_files.pop(name, None)
 
     def _note_restarts(self, report: Report, restarted: Collection[str]) -> None:
         """Remember that nodes were restarted, so that no root finding of the report has them restarted again."""

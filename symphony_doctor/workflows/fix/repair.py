@@ -2,6 +2,7 @@
 
 A repair begins with a diagnosis, and ends with a report. In between it runs in rounds, because one repair can reveal
 the next fault. Each round plans from a new diagnosis. The user sees and confirms only what no earlier plan has covered.
+A step that makes things worse ends the repair.
 """
 
 from __future__ import annotations
@@ -17,8 +18,8 @@ from symphony_doctor.changes.repairs.actions.procedure import can_be_undone
 from symphony_doctor.changes.repairs.executor import SETTLE_SECONDS
 from symphony_doctor.changes.repairs.plan import is_choice
 from symphony_doctor.changes.session.access import RepairAccess
-from symphony_doctor.changes.session.attempts import record_ineffective
-from symphony_doctor.changes.session.restarter import RestartFailed
+from symphony_doctor.changes.session.attempts import record_attempt
+from symphony_doctor.changes.session.restarter import DataDeleted, RestartFailed
 from symphony_doctor.changes.session.runner.checklist import Checklist
 from symphony_doctor.changes.session.runner.node_steps import key_steps
 from symphony_doctor.changes.session.runner.runner import PlanFailed, Runner
@@ -29,12 +30,14 @@ from symphony_doctor.common.errors import UsageError
 from symphony_doctor.diagnosis.engine.ineffective import attempt_key
 from symphony_doctor.diagnosis.engine.providers import Provider
 from symphony_doctor.model.check import Check
+from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Operation, doctor_line
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.plan import Permit, RepairPlan, StepOutcome, StepVerdict
 from symphony_doctor.model.report import Report
 from symphony_doctor.output.reports.plan import afterwards_text
 from symphony_doctor.output.reports.timeouts import timeout_lines
+from symphony_doctor.safety.client_service import failed_nodes, lost_writes
 from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.access_step import advice_without_ssh
 from symphony_doctor.workflows.begun_work import FixWork
@@ -43,6 +46,7 @@ from symphony_doctor.workflows.fix.agreement import Agreement
 from symphony_doctor.workflows.fix.decisions import ask_for_decisions
 from symphony_doctor.workflows.fix.differences import with_differences
 from symphony_doctor.workflows.fix.display import PlanDisplay, command_printer
+from symphony_doctor.workflows.fix.harm import AppliedStep, Harm
 from symphony_doctor.workflows.fix.ineffective import ineffective_remedies
 from symphony_doctor.workflows.fix.planner import Planner, WholePlan, permits_of
 from symphony_doctor.workflows.fix.progress import RepairProgress
@@ -68,8 +72,8 @@ async def diagnose_and_repair(
     ``providers`` supply the actions of plugins. The first diagnosis waits up to ``wait`` seconds for a healthy cluster.
     ``shown`` are the checks of the report that the caller prints afterwards; empty if it prints none.
 
-    If a repair or a restart fails, or the cluster changes meanwhile, print the reason, diagnose again, and report the
-    run as aborted. In the result, a finding whose remedy did not help has its next remedy.
+    If a step makes things worse, a restart fails, or the cluster changes meanwhile, print the reason, diagnose again,
+    and report the run as aborted. In the result, a finding whose remedy did not help has its next remedy.
     """
     report = await _diagnose(session, chosen, wait)
 
@@ -78,10 +82,9 @@ async def diagnose_and_repair(
     try:
         with repair.work.recorded({check.code for check in chosen}):
             report = await repair.in_rounds(report, chosen)
+        repair.close(report)
     except (ClusterChanged, RestartFailed, PlanFailed) as error:
-        message = str(error) if isinstance(error, PlanFailed) else f"{error}."
-        session.dialogue.notify(message)
-        report, _ = await session.diagnose(chosen)
+        report = await repair.abort(error, chosen)
         was_aborted = True
     except UsageError as error:
         # A diagnosis suggests --ssh without having tried it. If SSH has failed, add the command that repairs what is
@@ -90,7 +93,6 @@ async def diagnose_and_repair(
             raise UsageError(f"{error}.\n{advice}") from None
         raise
 
-    repair.close(report)
     report = await _with_next_remedies(session, repair.progress, report, chosen)
     return await report_result(
         session, repair.progress, repair.actions, report, chosen=chosen, shown=shown, was_aborted=was_aborted
@@ -108,7 +110,7 @@ async def _with_next_remedies(
     """
     former_remedy_texts = {}
     for reported, remedy in ineffective_remedies(progress.rounds, report):
-        record_ineffective(session.journal, reported.id, remedy.title, attempt_key(reported, remedy, session.cluster))
+        record_attempt(session.journal, reported.id, remedy.title, attempt_key(reported, remedy, session.cluster))
         former_remedy_texts[reported.id] = reported.finding.remedies[0].text
     if not former_remedy_texts:
         return report
@@ -159,9 +161,10 @@ class RepairRun:
         self._plan_id = secrets.token_hex(3)
         """shared by all rounds, so that one `fix undo` takes back the whole repair"""
         self._planned_count = 0
-        checklist = Checklist(session.dialogue)
-        self._runner = Runner(session, checklist)
-        self._display = PlanDisplay(session, checklist)
+        self._harm: Harm | None = None
+        """that of the last round"""
+        self._checklist = Checklist(session.dialogue)
+        self._display = PlanDisplay(session, self._checklist)
         self._agreement = Agreement(session.dialogue, session.options.confirmed)
 
     @property
@@ -229,9 +232,8 @@ class RepairRun:
         After the last step, verify that clients can do all that they could before. ``unchosen`` are the codes of the
         checks that the user has not selected; their findings cause no restart.
 
-        After a failure, the runner undoes what it safely can (``way_back``). ``PlanFailed`` is raised if it has
-        undone everything, if the round only added the signing key, or if the cluster has changed. Otherwise the
-        failure is only printed, so that the next round can repair what is left.
+        After a failure, or a step that has made things worse, the runner goes back and raises ``PlanFailed``. Only a
+        failed start that has cost nothing lets the repair go on.
         """
         session = self._session
         progress = self.progress
@@ -246,37 +248,53 @@ class RepairRun:
 
         # the question is empty, because the plan is confirmed already
         async with session.change("", nodes=self._nodes_to_lock(whole_plan, plan, access)) as change:
+            cluster_before = session.cluster
             repairs = Repairs(plan, executor_of(change, access, self.actions), whole_plan.permits)
+            self._harm = Harm(repairs, self._edits_awaiting_restart())
+            runner = Runner(session, self._checklist, undo=self._harm.go_back)
             try:
-                await self._runner.run(change, self._steps(key, repairs, restarts))
-                await self._runner.verify_service(change)
+                await runner.run(change, self._steps(key, repairs, restarts))
+                if made_worse := await self._harm.find():
+                    await runner.give_up(change, made_worse)
+                await runner.verify_service(change)
             except PlanFailed as failure:
                 # a cause with its own exit status, such as an unwritable journal, is raised as it is
                 failure.raise_if_input_is_wrong(session.dialogue.notify)
-                has_cluster_changed = isinstance(failure.cause, ClusterChanged)
-                is_rolled_back = failure.way_back.is_complete
-                if is_rolled_back or is_key_only or has_cluster_changed:
+                if is_key_only or not _is_harmless(failure, cluster_before, session.cluster):
                     raise
-                # the next diagnosis can show why a node stays down, and the next round can repair that
-                session.dialogue.notify("\n".join((str(failure.cause), *failure.way_back.lines)))
+                # the next diagnosis can show why the node stays down, and the next round can repair that
+                session.dialogue.notify(str(failure.cause))
             finally:
-                progress.note_round(report, repairs.outcomes, restarts.restarted)
-        return self._may_repair_more(whole_plan, repairs, restarts, is_key_only=is_key_only)
+                progress.note_round(report, cluster_before, repairs.outcomes, restarts.restarted)
+                progress.note_undone(self._harm.undone)
+        # after a round that has only added the signing key of the system account, the repairs are still to come
+        may_continue = progress.may_restart or session.dialogue.can_ask
+        return is_key_only or (may_continue and _has_made_progress(whole_plan, repairs, restarts))
 
-    def _may_repair_more(
-        self, whole_plan: WholePlan, repairs: Repairs, restarts: Restarts, *, is_key_only: bool
-    ) -> bool:
-        """Tell whether another round should follow the one that has just executed these repairs and restarts.
+    def _edits_awaiting_restart(self) -> list[AppliedStep]:
+        """Return the edits of earlier rounds that no restart has loaded yet."""
+        outcomes = self.progress.edits_awaiting_restart(self._session.cluster)
+        edits = []
+        for round_ in self.progress.rounds:
+            before = (round_.report, round_.cluster)
+            edits += [AppliedStep(outcome, before) for outcome in round_.outcomes if outcome in outcomes]
+        return edits
 
-        No round follows if the data of a stream differs after its repair. One always follows a round that has only
-        added the signing key of the system account (``is_key_only``). Otherwise this round must have made progress,
-        and the doctor must be allowed to restart nodes or be able to ask.
-        """
-        if any(outcome.differences for outcome in repairs.outcomes):
-            return False
-        may_continue = self.progress.may_restart or self._session.dialogue.can_ask
-        has_made_progress = _has_made_progress(whole_plan, repairs, restarts)
-        return is_key_only or (may_continue and has_made_progress)
+    async def abort(self, error: Exception, chosen: Sequence[Check]) -> Report:
+        """Print why the repair has ended early, what was taken back, and what runs. Return the last report."""
+        session = self._session
+        way_back = error.way_back.lines if isinstance(error, PlanFailed) else ()
+        reason = str(error.cause) if isinstance(error, PlanFailed) else f"{error}."
+        self._display.close(session.report, (), is_aborted=True)
+        session.dialogue.notify("\n".join((reason, *way_back)))
+        if self._harm is not None:
+            self._harm.record()
+        # the diagnosis reads that record, and omits the elections after the way back
+        report, cluster = await session.diagnose(chosen, 0.0)
+        if way_back or (self._harm is not None and self._harm.blamed):
+            session.dialogue.notify(_describe_running(cluster))
+        self._print_undo()
+        return report
 
     def _steps(self, key: KeyPlan | None, repairs: Repairs, restarts: Restarts) -> Iterator[ChangeStep]:
         """Yield the steps of a round: the signing key for the system account, the repairs, and then the restarts.
@@ -299,11 +317,11 @@ class RepairRun:
         outcomes = repairs.outcomes
         progress.note_applied(outcomes, cluster_before)
         self._agreement.withdraw_refused(outcomes)
-        # if the replicas of a scaled stream differ, a restart could make an incomplete one the leader
-        has_differences = any(outcome.differences for outcome in outcomes)
+        if repairs.has_done_harm:
+            return
         if not progress.may_restart:
             session.dialogue.notify(afterwards_text(outcomes, command_printer(cluster_before, session.request)))
-        elif not has_differences:
+        else:
             # include the edits of earlier rounds: a restart that was unsafe then can be safe now
             yield from restarts.steps((*progress.edits_awaiting_restart(session.cluster), *outcomes))
         # ``key_starts`` has the nodes that are to get the key at their next start
@@ -348,11 +366,16 @@ class RepairRun:
 
     def close(self, report: Report) -> None:
         """End the list of steps after the last ``report``, and print the command that undoes them."""
-        session = self._session
-        self._display.close(report, self.progress.nodes_awaiting_restart(session.cluster))
+        self._display.close(report, self.progress.nodes_awaiting_restart(self._session.cluster), is_aborted=False)
+        self._print_undo()
+
+    def _print_undo(self) -> None:
+        # a harmful step that the doctor has not taken back has no safe undo
+        if self._harm is not None and len(self._harm.undone) < len(self._harm.blamed):
+            return
         applied_steps = (outcome.planned.step for outcome in self.outcomes if outcome.verdict.is_made)
         if any(can_be_undone(step, self.actions[step.action]) for step in applied_steps):
-            session.dialogue.notify(f"To undo: {doctor_line('fix undo', self._plan_id)}")
+            self._session.dialogue.notify(f"To undo: {doctor_line('fix undo', self._plan_id)}")
 
     async def _plan(self, planner: Planner, report: Report, unchosen: Collection[str]) -> WholePlan:
         """Plan the repairs for a report, with a diff of each file that they rebuild.
@@ -393,6 +416,22 @@ class RepairRun:
         """Tell whether a root finding remains that is at least a warning, or that this repair has tried to remove."""
         attempted_ids = self.progress.attempted_ids
         return any(reported.severity > Severity.INFO or reported.id in attempted_ids for reported in report.roots)
+
+
+def _is_harmless(failure: PlanFailed, before: Cluster, now: Cluster) -> bool:
+    """Tell whether a round has only failed to bring a node back, and has left nothing worse than ``before`` it."""
+    is_failed_start = isinstance(failure.cause, RestartFailed) and not isinstance(failure.cause, DataDeleted)
+    has_lost_service = bool(failed_nodes(before, now)) or any(lost_writes(before, now))
+    return is_failed_start and not failure.way_back.lines and not has_lost_service
+
+
+def _describe_running(cluster: Cluster) -> str:
+    """Return a sentence on the nodes that are up and down, such as ``Up: node1, node3. Down: node2.``."""
+    names_by_state = {
+        "Up": [node.name for node in cluster.nodes if node.is_up],
+        "Down": [node.name for node in cluster.nodes if node.is_down],
+    }
+    return " ".join(f"{state}: {', '.join(names)}." for state, names in names_by_state.items() if names)
 
 
 def _ready_repairs(whole_plan: WholePlan, *, is_key_only: bool) -> RepairPlan:

@@ -7,22 +7,23 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from operator import attrgetter
 
 from symphony_doctor.changes.derivation.node_files import compose_files
+from symphony_doctor.changes.jetstream.errors import FAILURES
 from symphony_doctor.changes.repairs.batching import batches
 from symphony_doctor.changes.repairs.executor import Executor, UndoResult
 from symphony_doctor.changes.repairs.history import history
 from symphony_doctor.changes.session.access import RepairAccess
 from symphony_doctor.changes.session.journal import JournalEntry
-from symphony_doctor.changes.session.runner.step import ChangeStep, ChecklistLine, RollbackLine, Setback, StepKey
+from symphony_doctor.changes.session.runner.step import ChangeStep, ChecklistLine, StepKey
 from symphony_doctor.changes.session.server_resources import node_at
 from symphony_doctor.changes.session.session import ConfirmedChange
 from symphony_doctor.diagnosis.engine.load import load_actions
 from symphony_doctor.diagnosis.engine.providers import BUILT_IN_ACTIONS, Provider
-from symphony_doctor.model.action import PROCEDURE, Action, RepairRefused
+from symphony_doctor.model.action import PROCEDURE, Action
 from symphony_doctor.model.finding import Risk
 from symphony_doctor.model.plan import Permit, PlannedStep, RepairPlan, StepOutcome, StepVerdict
 from symphony_doctor.output.reports._words import ascii_only
 from symphony_doctor.workflows.fix.adoption import restore_for_fix
-from symphony_doctor.workflows.fix.partial_edits import edited_node, partial_edits
+from symphony_doctor.workflows.fix.partial_edits import partial_edits
 from symphony_doctor.workflows.fix.planner import with_permits
 from symphony_doctor.workflows.fix.saved_identity import SavedIdentities
 from symphony_doctor.workflows.join.run import join_for_fix
@@ -68,6 +69,7 @@ class Repairs:
         """Prepare the repairs of a confirmed ``plan``, which may use some ``permits``."""
         self.executor = executor
         self.outcome_by_id: dict[str, StepOutcome] = {}
+        self.has_done_harm = False
         self._plan = plan
         self._permits = permits
 
@@ -77,11 +79,14 @@ class Repairs:
         return tuple(self.outcome_by_id[planned.id] for planned in self._plan.steps if planned.id in self.outcome_by_id)
 
     def steps(self) -> Iterator[ChangeStep]:
-        """Yield a step for each batch, until one does harm or is rolled back. Then take back partial edits."""
+        """Yield a step for each batch, until one makes things worse. Then take back partial edits."""
         self.executor.record_plan(self._plan)
         for batch in batches(self._plan.steps, self.executor.actions):
             yield ApplyRepairs(batch, self)
-            if any(outcome.verdict in {StepVerdict.WORSE, StepVerdict.ROLLED_BACK} for outcome in self.outcomes):
+            # a step that is rolled back at this point is a scaling whose audit has failed
+            verdicts = {outcome.verdict for outcome in self.outcomes}
+            self.has_done_harm = not verdicts.isdisjoint({StepVerdict.WORSE, StepVerdict.ROLLED_BACK})
+            if self.has_done_harm:
                 break
         if edits := partial_edits(self.outcomes, self.executor.actions):
             yield UndoPartialEdits([edit.planned for edit in edits], self)
@@ -100,33 +105,30 @@ class Repairs:
             with session.using(options=with_permits(session.options, self._permits)):
                 yield
 
-    async def undo(self, steps: Sequence[PlannedStep], reason: str) -> list[tuple[StepOutcome, UndoResult]]:
-        """Undo some applied steps, the last one first. Return the new outcome of each with the result of its undo."""
-        planned_by_id = {planned.id: planned for planned in steps}
-        journal = self.executor.session.journal
-        past_steps = [past for past in history(journal.entries()) if past.last.step in planned_by_id]
-        results = []
-        async with self.access_to(steps):
-            for past in sorted(past_steps, key=attrgetter("position"), reverse=True):
-                if past.before is None:
-                    continue  # the journal has no former state to restore
-                undone = await self._undo_step(past.last, past.before)
-                verdict = StepVerdict.FAILED if undone.has_failed else StepVerdict.ROLLED_BACK
-                outcome = StepOutcome(planned_by_id[undone.step], verdict, f"{reason}; {undone.message}")
-                self.outcome_by_id[undone.step] = outcome
-                results.append((outcome, undone))
-        return results
+    def journaled(self, steps: Iterable[PlannedStep]) -> list[tuple[PlannedStep, JournalEntry, JournalEntry]]:
+        """Return those steps that have begun a change, the last one first, each with two of its journal entries.
 
-    async def _undo_step(self, last: JournalEntry, before: JournalEntry) -> UndoResult:
-        """Undo one step, given its ``last`` journal entry and the one ``before`` it was applied.
-
-        A refusal is returned as a failed result, so that the other steps are still undone.
+        These are its last entry, and the one with the state that it has replaced.
         """
-        try:
-            (undone,) = await self.executor.undo([(last, before)])
-        except RepairRefused as error:
-            return UndoResult(last.step, f"{last.step} was not undone: {error}", has_failed=True)
-        return undone
+        planned_by_id = {planned.id: planned for planned in steps}
+        past_steps = sorted(history(self.executor.session.journal.entries()), key=attrgetter("position"), reverse=True)
+        return [
+            (planned_by_id[past.last.step], past.last, past.before)
+            for past in past_steps
+            if past.last.step in planned_by_id and past.before is not None
+        ]
+
+
+async def undo_step(executor: Executor, last: JournalEntry, before: JournalEntry) -> UndoResult:
+    """Undo one step, given its ``last`` journal entry and the one ``before`` it was applied.
+
+    A refusal is returned as a failed result, so that the other steps are still undone.
+    """
+    try:
+        (undone,) = await executor.undo([(last, before)])
+    except FAILURES as error:
+        return UndoResult(last.step, f"{last.step} was not undone: {error}", has_failed=True)
+    return undone
 
 
 def edited_nodes(steps: Iterable[PlannedStep]) -> set[str | None]:
@@ -169,54 +171,32 @@ class ApplyRepairs(_RepairStep):
             _leave_nodes_stopped(change, outcome)
         return [_result_of(outcomes[planned.id]) for planned in self._batch]
 
-    async def undo(self, change: ConfirmedChange, setback: Setback) -> Sequence[RollbackLine]:  # noqa: ARG002 - the executor has it
-        """Undo the edits after which a node no longer serves, and the steps that have cost clients their writes."""
-        actions = self._repairs.executor.actions
-        outcomes = [self._repairs.outcome_by_id.get(planned.id) for planned in self._batch]
-        blamed = [outcome.planned for outcome in outcomes if outcome and _is_to_blame(outcome, actions, setback)]
-        if not blamed:
-            return ()
-        undoings = []
-        for outcome, undone in await self._repairs.undo(blamed, "clients could do less with it"):
-            text = f"{undone.message}." if undone.has_failed else f"undone: {ascii_only(outcome.planned.step.title)}"
-            undoings.append(RollbackLine(text, edited_node(outcome.planned, actions) or "", undone.has_failed))
-        return undoings
-
 
 class UndoPartialEdits(_RepairStep):
     """The undo of edits that work only together with another one, which was not made."""
 
     async def apply(self, change: ConfirmedChange) -> Sequence[ChecklistLine]:
         """Undo the edits, and diagnose again."""
-        undone = await self._repairs.undo(self._batch, "it works only together with a step that was not applied")
+        repairs = self._repairs
+        lines = []
+        async with repairs.access_to(self._batch):
+            for planned, last, before in repairs.journaled(self._batch):
+                undone = await undo_step(repairs.executor, last, before)
+                verdict = StepVerdict.FAILED if undone.has_failed else StepVerdict.ROLLED_BACK
+                words = f"it works only together with a step that was not applied; {undone.message}"
+                repairs.outcome_by_id[planned.id] = StepOutcome(planned, verdict, words)
+                lines.append(_result_of(repairs.outcome_by_id[planned.id]))
         await change.session.diagnose()
-        return [_result_of(outcome) for outcome, _ in undone]
-
-
-def _is_to_blame(outcome: StepOutcome, actions: Mapping[str, Action], setback: Setback) -> bool:
-    """Tell whether a step has probably caused a setback, and its undo cannot lose data."""
-    if not outcome.verdict.is_made:
-        return False
-    if node := edited_node(outcome.planned, actions):
-        return node in setback.restorable_nodes
-    step = outcome.planned.step
-    action = actions[step.action]
-    # the undo of a scaling drops replicas, and that of a step which stops nodes replaces their stores
-    has_safe_undo = action.undo is not None and not action.scales and not step.stops
-    return has_safe_undo and setback.has_lost_writes and outcome.verdict is StepVerdict.WORSE
+        return lines
 
 
 def _leave_nodes_stopped(change: ConfirmedChange, outcome: StepOutcome) -> None:
-    """Keep the runner from starting the nodes that a repair has left stopped on purpose.
-
-    A procedure restores its nodes without the runner, because their files can be incomplete.
-    """
-    step = outcome.planned.step
-    if outcome.verdict is not StepVerdict.FIXED and step.action != PROCEDURE:
+    """Keep the runner from starting the nodes that a successful repair has left stopped on purpose."""
+    if outcome.verdict is not StepVerdict.FIXED:
         return
     for stopped in tuple(change.session.launches.stopped.values()):
         node = node_at(change.session.cluster, stopped.shell)
-        if stopped.shell.name in step.stops and not (node and node.is_up):
+        if stopped.shell.name in outcome.planned.step.stops and not (node and node.is_up):
             change.leave_stopped(stopped.shell)
 
 

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from symphony_doctor.changes.join.record import Phase
 from symphony_doctor.changes.join.steps import Join
 from symphony_doctor.changes.join.text import step_titles
-from symphony_doctor.changes.session.runner.step import ChangeStep, RollbackLine, Setback, StepKey
+from symphony_doctor.changes.session.runner.step import ChangeStep, RollbackLine, StepKey
 from symphony_doctor.changes.session.session import ConfirmedChange
 from symphony_doctor.workflows.join.restore import restore_streams
 from symphony_doctor.workflows.join.undo import undo_after_failure
@@ -37,7 +37,7 @@ class JoinStep(ChangeStep):
     @abstractmethod
     async def _run(self) -> None: ...
 
-    async def undo(self, change: ConfirmedChange, setback: Setback) -> Sequence[RollbackLine]:  # noqa: ARG002 - the join decides
+    async def undo(self, change: ConfirmedChange) -> Sequence[RollbackLine]:
         """Undo the join if this step has failed, and keep those nodes stopped whose files may be half written."""
         if self._has_ended:
             return ()

@@ -112,7 +112,7 @@ def test_a_new_error_makes_it_worse_and_ends_the_plan(tmp_path: Path) -> None:
     both = report(found("a"), found("b"))
     outcomes = walk(tmp_path, [both, both, report(found("b"), found("new"))], does)
     assert verdicts(outcomes) == [StepVerdict.WORSE]
-    assert "new findings: XX001 new. The step cannot be rolled back: a test" in outcomes[0].words
+    assert "new findings: XX001 new" in outcomes[0].words
 
 
 def test_a_new_warning_is_not_worse(tmp_path: Path) -> None:

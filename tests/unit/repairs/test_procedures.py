@@ -16,7 +16,7 @@ from symphony_doctor.changes.nodes.shell import NodeFailed, NodeShell
 from symphony_doctor.changes.repairs.actions import procedure as actions
 from symphony_doctor.changes.repairs.actions.config import set_key
 from symphony_doctor.changes.repairs.actions.procedure import is_procedure, is_repeatable, parameters_of, procedure
-from symphony_doctor.changes.repairs.step_io import StepIO
+from symphony_doctor.changes.repairs.step_io import StepHarmful, StepIO
 from symphony_doctor.changes.session.access import RepairAccess
 from symphony_doctor.changes.session.session import ConfirmedChange
 from symphony_doctor.diagnosis.engine.diagnose import diagnose
@@ -28,9 +28,19 @@ from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.finding import Finding, Remedy, Risk, Severity, Subject
 from symphony_doctor.model.identity import Located
 from symphony_doctor.model.report import ReportedFinding
-from symphony_doctor.model.steps import BackupLocation, ByHand, CopyFiles, MakeDirectory, MoveAside, MoveTorn, OkToStop
+from symphony_doctor.model.steps import (
+    BackupLocation,
+    ByHand,
+    CopyFiles,
+    MakeDirectory,
+    Move,
+    MoveAside,
+    MoveTorn,
+    OkToStop,
+    Wait,
+)
 from symphony_doctor.sources.node.directory import NodeDirectory
-from symphony_doctor.testing import changed, healthy
+from symphony_doctor.testing import USER, changed, healthy
 from tests.support.sessions import NO_FINDINGS, FakeSession, without
 
 NAMES = ("node1", "node2")
@@ -463,3 +473,38 @@ def test_the_undo_of_a_copy_of_members_restores_those_that_it_replaced(tmp_path:
     assert nodes.files()["node2/storage/data"] == "node1"
     run(procedure.undo(step, nodes.before, nodes.step_io))
     assert {path: text for path, text in nodes.files().items() if ".undone" not in path} == before
+
+
+def store_in(directory: Path) -> None:
+    (directory / "jetstream" / USER).mkdir(parents=True)
+
+
+def moving_stores() -> ActionStep:
+    move = ("storage/jetstream", "new/jetstream")
+    return planned(*chain.from_iterable((stop(name), Move(*move, node=name), start(name), Wait()) for name in NAMES))
+
+
+def test_a_server_that_ignores_its_moved_store_ends_the_procedure_before_the_next_node(tmp_path: Path) -> None:
+    nodes = Nodes(tmp_path, f"[ {{action}} = stop ] || mkdir -p {{directory}}/storage/jetstream/{USER}")
+    for name in NAMES:
+        store_in(tmp_path / name / "storage")
+    with pytest.raises(StepHarmful, match="node1 does not use its store in new/jetstream"):
+        run(procedure.apply(moving_stores(), nodes.step_io))
+    assert [(tmp_path / name / "new").exists() for name in NAMES] == [True, False]
+
+
+def test_a_store_is_not_moved_onto_another_one(tmp_path: Path) -> None:
+    nodes = Nodes(tmp_path, f"touch {tmp_path / 'controlled'}")
+    store_in(tmp_path / "node1" / "storage")
+    store_in(tmp_path / "node1" / "new")
+    with pytest.raises(RepairRefused, match="contains another store"):
+        run(procedure.apply(moving_stores(), nodes.step_io))
+    assert not (tmp_path / "controlled").exists()
+
+
+def test_the_rollback_of_the_first_node_does_not_stop_the_others(tmp_path: Path) -> None:
+    """node1 has no store to move."""
+    nodes = Nodes(tmp_path, f"echo {{action}} {{node}} >> {tmp_path / 'services'}")
+    with pytest.raises(RepairFailed, match="restored"):
+        run(procedure.apply(moving_stores(), nodes.step_io))
+    assert "node2" not in (tmp_path / "services").read_text()

@@ -11,6 +11,7 @@ from symphony_doctor.formats.printable import printable
 from symphony_doctor.model.action import ActionIO, RepairRefused
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Seen
+from symphony_doctor.model.names import is_account_key
 from symphony_doctor.model.restore_points import PARTIAL_SUFFIX
 from symphony_doctor.model.steps import BackupLocation, CopyFiles, Move, MoveTorn
 from symphony_doctor.remedies.file_commands import remains_of
@@ -55,6 +56,8 @@ class _Preflight:
         self._cluster = cluster
         self._places: dict[tuple[str, str], PathLocation] = {}
         """by node and path"""
+        self._vacated: set[tuple[str, str]] = set()
+        """the paths that the steps so far move away, each after its node"""
         self._users: dict[tuple[str, str], str] = {}
         """the node that uses a directory, by host and real path"""
         self._bytes_on_disk = Counter[tuple[str, str]]()
@@ -67,10 +70,23 @@ class _Preflight:
         name = step.node or ""
         origin = await self.locate_writable(name, step.path)
         destination = await self.locate_writable(name, step.target)
+        await self._require_free_target(step)
         if origin.device != destination.device:
             size = await self._size(name, step.path)
             self._reserve(name, destination, size)
             self._bytes_on_disk[self._host(name), origin.device] -= size
+
+    async def _require_free_target(self, step: Move) -> None:
+        """Refuse to move a store onto another one. The move would fail, and its rollback would swap the two."""
+        name = step.node or ""
+        target = self._path(name, step.target)
+        is_store = isinstance(step.target, str) and target.endswith("/jetstream")
+        is_vacated = (name, target) in self._vacated
+        self._vacated.add((name, self._path(name, step.path)))
+        if is_store and not is_vacated:
+            entries = await shell_of_node(self._action_io, name).names(target)
+            if any(map(is_account_key, entries)):
+                raise RepairRefused(f"{target} on {name} contains another store. Move that one aside first")
 
     async def check_copy(self, step: CopyFiles) -> None:
         """Raise ``RepairRefused`` unless the target of a copy is writable, belongs to its node alone, and has room.

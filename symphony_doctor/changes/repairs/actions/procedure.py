@@ -9,7 +9,7 @@ from __future__ import annotations
 import posixpath
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from typing import Any, Final, NamedTuple, cast
+from typing import Any, Final, cast
 
 import msgspec
 from msgspec import Struct
@@ -35,10 +35,11 @@ from symphony_doctor.changes.repairs.actions._procedure_steps import (
     path_as_text,
     paths_to_replace,
     restore_paths,
+    shell_of_node,
 )
 from symphony_doctor.changes.repairs.actions._procedure_turns import ProcedureTurn
 from symphony_doctor.changes.repairs.actions._shared import split_names
-from symphony_doctor.changes.repairs.step_io import StepIO
+from symphony_doctor.changes.repairs.step_io import StepHarmful, StepIO
 from symphony_doctor.changes.session.session import GateRefused
 from symphony_doctor.common.errors import DoctorError
 from symphony_doctor.formats.patterns import lazy_pattern
@@ -56,6 +57,7 @@ from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Operation, doctor_command
 from symphony_doctor.model.finding import Remedy, Risk
 from symphony_doctor.model.lookup import by_key, node_of
+from symphony_doctor.model.names import is_account_key
 from symphony_doctor.model.steps import (
     AnyStep,
     BackupLocation,
@@ -163,7 +165,7 @@ def can_be_undone(step: ActionStep, action: Action) -> bool:
     """Tell whether an applied step of any action has an undo. A procedure needs changed files for that."""
     if step.action != PROCEDURE:
         return action.undo is not None
-    only_controls_nodes = all(isinstance(part, Stop | Start | Restart | Wait | Pause) for part in steps_in(step))
+    only_controls_nodes = not any(map(_changes_files, steps_in(step)))
     return not only_controls_nodes and not is_irreversible(step["steps"])
 
 
@@ -485,6 +487,7 @@ async def _apply(procedure_step: ActionStep, action_io: ActionIO) -> str:
     # step that changes the node, and removed after the last one.
     markers_to_write = by_key((first_change_index(steps, cluster.node(marker.node)), marker) for marker in markers)
     markers_to_remove = by_key((last_change_index(steps, marker.node), marker) for marker in markers)
+    done_count = 0
     try:
         for index, (step, files) in enumerate(zip(steps, files_of_steps, strict=True)):
             await write_markers(markers_to_write.get(index, ()), action_io)
@@ -492,15 +495,51 @@ async def _apply(procedure_step: ActionStep, action_io: ActionIO) -> str:
             await execute_step(step, files, action_io, awaited_node)
             await remove_markers(markers_to_remove.get(index, ()), action_io)
             turn.end(step)
-    except DoctorError as error:
+            done_count += 1
+            if isinstance(step, Wait):
+                await _require_moved_stores_in_use(steps[:done_count], action_io)
+    except (DoctorError, StepHarmful) as error:
+        running = [name for name in procedure_step.stops if node_of(cluster, name).is_up]
+        # a node that ran with its former files does not start with the new ones
+        has_failed_start = any(name in running and step_io.has_failed_to_start(name) for name in turn.started)
+        failure = StepHarmful if has_failed_start or isinstance(error, StepHarmful) else RepairFailed
         if _must_keep_new_files(turn, error, procedure_step, step_io, cluster):
-            message = f"{error}. {doctor_command('fix undo', action_io.mark)} restores all files"
-        elif _must_stay_stopped(turn, steps):
-            message = f"{error}. {_explain_stopped(turn.stopped)}"
-        else:
+            # the runner may start the other nodes, whose files are complete
+            step_io.leave_stopped(_changed_nodes(part for part in steps[done_count:] if _changes_files(part)))
+            # if a node ran before, the runner decides what goes back
+            advice = "" if running else f". {doctor_command('fix undo', action_io.mark)} restores all files"
+            raise failure(f"{error}{advice}") from None
+        try:
+            if _must_stay_stopped(turn, steps):
+                raise RepairFailed(f"{error}. {_explain_stopped(turn.stopped)}") from None
             message = await _roll_back(error, procedure_step, replaced, action_io, turn=turn, markers=markers)
-        raise RepairFailed(message) from None
+        finally:
+            # a node that the rollback has not started must not run
+            step_io.leave_stopped(turn.nodes)
+        raise failure(message) from None
     return _describe_result(steps, replaced)
+
+
+def _changes_files(step: ExecutableStep) -> bool:
+    return not isinstance(step, Stop | Start | Restart | Wait | Pause)
+
+
+async def _require_moved_stores_in_use(done_steps: Iterable[ExecutableStep], action_io: ActionIO) -> None:
+    """Raise ``StepHarmful`` if a server has made a new store where the steps have moved its own away.
+
+    Symphony can override store_dir. Such a server fetches its replicas again and looks healthy, so the procedure would
+    take the stores of all further nodes too.
+    """
+    vacated_stores: dict[tuple[str, str], str] = {}
+    for step in done_steps:
+        if isinstance(step, Move) and isinstance(step.target, str):
+            vacated_stores.pop((changed_node(step), step.target), None)
+            if posixpath.basename(step.path) == "jetstream":
+                vacated_stores[changed_node(step), step.path] = step.target
+    for (name, path), target in vacated_stores.items():
+        shell = shell_of_node(action_io, name)
+        if any(map(is_account_key, await shell.names(shell.path(path)))):
+            raise StepHarmful(f"{name} does not use its store in {target}, and has made a new one in {path}")
 
 
 async def _wait_for_self_repair(waits: Iterable[ExecutableStep], action_io: ActionIO) -> str:
@@ -511,7 +550,7 @@ async def _wait_for_self_repair(waits: Iterable[ExecutableStep], action_io: Acti
 
 
 def _must_keep_new_files(
-    turn: ProcedureTurn, error: DoctorError, step: ActionStep, step_io: StepIO, before: Cluster
+    turn: ProcedureTurn, error: Exception, step: ActionStep, step_io: StepIO, before: Cluster
 ) -> bool:
     """Tell whether a failed procedure must leave its new files in place, instead of restoring the former ones.
 
@@ -550,7 +589,7 @@ def _node_to_await(procedure_step: ActionStep) -> str:
     return nodes[0] if is_repeatable(procedure_step["steps"]) else ""
 
 
-def _can_go_back(turn: ProcedureTurn, error: DoctorError, step: ActionStep, step_io: StepIO, before: Cluster) -> bool:
+def _can_go_back(turn: ProcedureTurn, error: Exception, step: ActionStep, step_io: StepIO, before: Cluster) -> bool:
     """Tell whether a failed procedure may restore the files of its last stopped nodes, although it has tried a start.
 
     A procedure stops and starts its nodes in turns, and ``turn`` is the one that failed. None of its nodes may have
@@ -568,7 +607,7 @@ def _can_go_back(turn: ProcedureTurn, error: DoctorError, step: ActionStep, step
     return all(name not in endangered and could_restart(before, node_of(before, name)) for name in turn.nodes)
 
 
-def _launched_nodes(turn: ProcedureTurn, error: DoctorError) -> list[str]:
+def _launched_nodes(turn: ProcedureTurn, error: Exception) -> list[str]:
     """Return the nodes for which a failed turn has launched a process. A start that the gate refused launched none."""
     was_start_refused = isinstance(error, GateRefused) and turn.starting in turn.stopped
     refused_nodes = [turn.starting] if was_start_refused else []
@@ -583,7 +622,7 @@ def _may_have_run(launched_nodes: list[str], step_io: StepIO, majority: int) -> 
 
 
 async def _roll_back(
-    error: DoctorError,
+    error: Exception,
     step: ActionStep,
     replaced: Sequence[ReplacedPath],
     action_io: ActionIO,
@@ -603,41 +642,17 @@ async def _roll_back(
     if not replaced and not turn.stopped:
         return str(error)  # nothing was changed
 
-    nodes = _nodes_of_rollback(error, step, turn)
-    await _restore_files(replaced, markers, action_io, stop=nodes.to_stop, start=nodes.to_start)
-    return _describe_rollback(error, replaced, turn, nodes.endangered)
-
-
-class _RollbackNodes(NamedTuple):
-    """The nodes that a rollback stops before it restores files, and those that it starts afterwards."""
-
-    to_stop: list[str]
-    to_start: list[str]
-    endangered: list[str]
-    """the nodes that ran before, but stay stopped because a start with the restored files can lose data"""
-
-
-def _nodes_of_rollback(error: DoctorError, step: ActionStep, turn: ProcedureTurn) -> _RollbackNodes:
-    """Choose the nodes to stop and to start for the rollback of a procedure whose ``turn`` has failed with ``error``.
-
-    A turn is a group of nodes that the procedure stops together and then starts again. Normally all nodes of the
-    procedure stop, and those that ran before it start again. If earlier turns have finished, or if the gate has refused
-    a step, only the nodes that the failed turn has stopped take part.
-
-    A node that would lose data by a start with its former files is not started. It is returned as ``endangered``.
-    """
-    to_stop = _without_undisturbed(split_names(step["nodes"]), step)
-    formerly_running = _without_undisturbed(split_names(step["running"]), step)
-    if turn.finished or isinstance(error, GateRefused):
-        to_stop = list(turn.stopped)
-        formerly_running = [name for name in formerly_running if name in turn.stopped]
+    # a node whose turn has not come keeps running
+    to_stop = _without_undisturbed(turn.nodes, step)
+    formerly_running = [name for name in split_names(step["running"]) if name in to_stop]
     endangered = [name for name in formerly_running if name in _endangered_nodes(step)]
     to_start = [name for name in formerly_running if name not in endangered]
-    return _RollbackNodes(to_stop, to_start, endangered)
+    await _restore_files(replaced, markers, action_io, stop=to_stop, start=to_start)
+    return _describe_rollback(error, replaced, turn, endangered)
 
 
 def _describe_rollback(
-    error: DoctorError, replaced: Sequence[ReplacedPath], turn: ProcedureTurn, endangered: list[str]
+    error: Exception, replaced: Sequence[ReplacedPath], turn: ProcedureTurn, endangered: list[str]
 ) -> str:
     """Return the message after a rollback: the error, whose files were restored, and which nodes stay stopped."""
     messages = [str(error)]

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Container, Sequence
+from collections.abc import Awaitable, Callable, Container, Sequence
+from typing import TypeAlias
 
 from msgspec import Struct
 
@@ -10,14 +11,16 @@ from symphony_doctor.changes.jetstream.errors import FAILURES
 from symphony_doctor.changes.session.launches import StoppedNode
 from symphony_doctor.changes.session.restarter import Restarter, operation_for
 from symphony_doctor.changes.session.runner.checklist import Checklist
-from symphony_doctor.changes.session.runner.step import ChangeStep, RollbackLine, Setback
+from symphony_doctor.changes.session.runner.step import RollbackLine
 from symphony_doctor.changes.session.server_resources import node_at
 from symphony_doctor.changes.session.session import ChangeSession, ConfirmedChange, GateRefused
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.command import doctor_line
 from symphony_doctor.model.plan import StepVerdict
-from symphony_doctor.safety.client_service import could_restart, failed_nodes, lost_writes
-from symphony_doctor.safety.gate import AcceptedRisks, Gate
+from symphony_doctor.safety.client_service import failed_nodes, lost_writes
+from symphony_doctor.safety.gate import AcceptedRisks, RefusalKind
+
+Undo: TypeAlias = Callable[[ConfirmedChange], Awaitable[Sequence[RollbackLine]]]
 
 
 class WayBack(Struct, frozen=True):
@@ -27,11 +30,6 @@ class WayBack(Struct, frozen=True):
     """a line for each step that was undone, and for each node that runs again"""
     problems: tuple[str, ...] = ()
     """sentences on the nodes that stay stopped, and on undos that have failed"""
-
-    @property
-    def is_complete(self) -> bool:
-        """Tell whether the runner has taken something back, and all nodes that ran before run again."""
-        return bool(self.actions) and not self.problems
 
     @property
     def lines(self) -> tuple[str, ...]:
@@ -59,36 +57,24 @@ def lost_service(session: ChangeSession, before: Cluster) -> list[str]:
     return [*losses, *lost_writes(before, session.cluster)]
 
 
-async def go_back(
-    change: ConfirmedChange, before: Cluster, steps: Sequence[ChangeStep], checklist: Checklist
-) -> WayBack:
-    """Undo the begun ``steps`` of a failed change as far as that is safe, the last one first.
+async def go_back(change: ConfirmedChange, before: Cluster, undos: Sequence[Undo], checklist: Checklist) -> WayBack:
+    """Run the ``undos`` of a failed change in their order.
 
     Then start the nodes that the change has stopped, and restart those that have got their former files back.
     ``before`` is the cluster before the change. Every stop and start passes the gate, and no loss of data is accepted.
     """
-    session = change.session
-    await session.observe()
-    setback = _assess_setback(session, before)
-
-    undo_results = await _undo_steps(change, steps, setback)
+    await change.session.observe()
+    undo_results: list[RollbackLine] = []
+    for undo in undos:
+        undo_results += await undo(change)
     successes = [result for result in undo_results if not result.has_failed]
-    actions = [checklist.marked(result.text, StepVerdict.DONE) for result in successes]
+    # a step that has changed several nodes has the same text for each
+    actions = dict.fromkeys(checklist.marked(result.text, StepVerdict.DONE) for result in successes)
     problems = [result.text for result in undo_results if result.has_failed]
 
     nodes_with_restored_files = {result.node for result in successes}
     restarts = await _start_stopped_nodes(change, before, nodes_with_restored_files, checklist)
     return WayBack((*actions, *restarts.actions), (*problems, *restarts.problems))
-
-
-async def _undo_steps(change: ConfirmedChange, steps: Sequence[ChangeStep], setback: Setback) -> list[RollbackLine]:
-    """Undo steps from the last one backwards. Stop at a final step: it cannot be undone, so earlier ones must stay."""
-    results: list[RollbackLine] = []
-    for step in reversed(steps):
-        if step.is_final:
-            break
-        results += await step.undo(change, setback)
-    return results
 
 
 async def _start_stopped_nodes(
@@ -119,36 +105,6 @@ def _is_still_stopped(session: ChangeSession, directory: str, stopped: StoppedNo
     return node is not None and node.is_down and directory not in session.launches.starting
 
 
-def _assess_setback(session: ChangeSession, before: Cluster) -> Setback:
-    """Compare the cluster with its state ``before`` a failed change, so that each step can decide on its undo.
-
-    Return whether writes fail that worked before, and the nodes that their former files could bring back. These are
-    nodes that the change has stopped, that no longer serve, and that were able to restart before it.
-    """
-    cluster = session.cluster
-    stopped_by_directory = session.launches.stopped
-    restorable_nodes = set()
-    for directory in failed_nodes(before, cluster).keys() & stopped_by_directory.keys():
-        stopped = stopped_by_directory[directory]
-        node_before = node_at(before, stopped.shell)
-        node = node_at(cluster, stopped.shell)
-        if node_before is None or node is None:
-            continue
-        # a server that is still loading its streams may come up by itself
-        if node.loading or not could_restart(before, node_before):
-            continue
-        # a running server needs a restart for its former files, so these return only if the gate allows that
-        accepted_risks = _without_losses(stopped)
-        if node.is_down or not Gate(cluster).unaccepted_refusals((node.name,), operation_for(node), accepted_risks):
-            restorable_nodes.add(stopped.shell.name)
-    return Setback(frozenset(restorable_nodes), has_lost_writes=any(lost_writes(before, cluster)))
-
-
-def _without_losses(stopped: StoppedNode) -> AcceptedRisks:
-    """Return those accepted risks of a node's stop that also apply when the runner goes back: no loss of data."""
-    return AcceptedRisks(pauses=stopped.accepted_risks.pauses, unknown=stopped.accepted_risks.unknown)
-
-
 async def _start_again(change: ConfirmedChange, stopped: StoppedNode, before: Cluster) -> str:
     """Start a node that is down, or restart one whose files were restored, and wait until it is up.
 
@@ -164,7 +120,11 @@ async def _start_again(change: ConfirmedChange, stopped: StoppedNode, before: Cl
     if node.is_down and node_before is not None and node.peer_name != node_before.peer_name:
         return f"{node_before.name} {consequence}: its nats.config now names it {node.peer_name}."
 
-    restarter = Restarter(change, _without_losses(stopped))
+    # a loss that the user has accepted for the first stop is not accepted again
+    accepted = stopped.accepted_risks
+    pauses = accepted.pauses or RefusalKind.SINGLE_COPY in accepted.planned
+    unknown = accepted.unknown or RefusalKind.UNKNOWN in accepted.planned
+    restarter = Restarter(change, AcceptedRisks(pauses=pauses, unknown=unknown))
     try:
         shell = session.shells.get(node.name, stopped.shell)
         diagnosis_before = await restarter.control(shell, operation_for(node))

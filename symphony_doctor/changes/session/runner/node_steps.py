@@ -20,7 +20,7 @@ from symphony_doctor.changes.session.restarter import (
     wrong_service_advice,
 )
 from symphony_doctor.changes.session.runner.record import STARTING, PlanRecord
-from symphony_doctor.changes.session.runner.step import ChangeStep, ChecklistLine, RollbackLine, Setback
+from symphony_doctor.changes.session.runner.step import ChangeStep, ChecklistLine, RollbackLine
 from symphony_doctor.changes.session.session import ChangeSession, ConfirmedChange, GateRefused
 from symphony_doctor.changes.session.system_access import KeyAddition, KeyPlan, adding_key
 from symphony_doctor.model.cluster import Cluster
@@ -191,7 +191,7 @@ class PrepareSystemKey(ChangeStep):
         """Schedule the key for the next start of its node."""
         await self.addition.begin()
 
-    async def undo(self, change: ConfirmedChange, setback: Setback) -> Sequence[RollbackLine]:  # noqa: ARG002 - the addition has the session
+    async def undo(self, change: ConfirmedChange) -> Sequence[RollbackLine]:  # noqa: ARG002 - the addition has the session
         """Push a key that was written, or remove it if only a node that is cut off has it. The addition prints that."""
         # a failure must not keep the stopped nodes from being started again
         with suppress(*FAILURES):

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import ExitStack, suppress
+from itertools import takewhile
+from typing import NoReturn
 
 from symphony_doctor.changes.jetstream.errors import FAILURES
 from symphony_doctor.changes.session import journal as journals
 from symphony_doctor.changes.session.runner.checklist import Checklist
-from symphony_doctor.changes.session.runner.going_back import WayBack, go_back, lost_service
+from symphony_doctor.changes.session.runner.going_back import Undo, WayBack, go_back, lost_service
 from symphony_doctor.changes.session.runner.record import RUNNING, PlanJob, PlanRecord
 from symphony_doctor.changes.session.runner.step import ChangeStep, ChecklistLine
 from symphony_doctor.changes.session.session import ChangeSession, ConfirmedChange
@@ -46,8 +48,14 @@ class Runner:
     An interrupted plan does not go back: the same command continues it.
     """
 
-    def __init__(self, session: ChangeSession, checklist: Checklist, record: PlanRecord | None = None) -> None:
-        """Prepare to run steps. They need a ``record`` unless they write their own."""
+    def __init__(
+        self, session: ChangeSession, checklist: Checklist, record: PlanRecord | None = None, undo: Undo | None = None
+    ) -> None:
+        """Prepare to run steps. They need a ``record`` unless they write their own.
+
+        ``undo`` is for a command that decides on all its steps together which of them to take back.
+        """
+        self._undo = undo
         self._session = session
         self._record = record or PlanRecord(session.journal, PlanJob.of(""))
         self._checklist = checklist
@@ -104,8 +112,7 @@ class Runner:
             with suppress(JournalError):
                 self._record.fail(step, str(error))
             self._checklist.tick(ChecklistLine(step.keys, step.title, StepVerdict.FAILED), now() - began_at)
-            way_back = await self._go_back(change)
-            raise PlanFailed(error, way_back, step) from None
+            await self.give_up(change, error, step)
         for result in results:
             self._checklist.tick(result, now() - began_at)
 
@@ -145,25 +152,30 @@ class Runner:
                 if _is_left_stopped(session):
                     break
                 wait.blocker = losses[0]
-        error = ServiceLost(f"Clients can do less than before the change: {'; '.join(losses)}.")
-        way_back = await self._go_back(change)
-        raise PlanFailed(error, way_back)
+        await self.give_up(change, ServiceLost(f"Clients can do less than before the change: {'; '.join(losses)}."))
 
-    async def _go_back(self, change: ConfirmedChange) -> WayBack:
-        """Undo the begun steps as far as that is safe, start the stopped nodes again, and return the result.
+    async def give_up(self, change: ConfirmedChange, error: Exception, step: ChangeStep | None = None) -> NoReturn:
+        """Undo the begun steps as far as that is safe, start the stopped nodes again, and raise ``PlanFailed``.
 
-        Afterwards the runner forgets these steps and nodes, so that a later failure undoes nothing twice.
+        ``step`` is the one that has raised the ``error``. Afterwards the runner forgets the steps and the nodes, so
+        that a later failure undoes nothing twice.
         """
         before = self._before or self._session.cluster
+        # a final step cannot be undone, so the steps before it must stay too
+        reversible_steps = takewhile(lambda begun: not begun.is_final, reversed(self._begun_steps))
+        undos: list[Undo] = [begun.undo for begun in reversible_steps]
+        if self._undo is not None:
+            undos.append(self._undo)
         try:
             async with self._session.dialogue.waiting("for the way back"):
-                return await go_back(change, before, self._begun_steps, self._checklist)
-        except FAILURES as error:
-            return WayBack(problems=(f"The doctor could not go back: {error}.",))
+                way_back = await go_back(change, before, undos, self._checklist)
+        except FAILURES as failure:
+            way_back = WayBack(problems=(f"The doctor could not go back: {failure}.",))
         finally:
             self._before = None
             self._begun_steps = []
             self._session.launches.stopped.clear()
+        raise PlanFailed(error, way_back, step) from None
 
 
 def _is_left_stopped(session: ChangeSession) -> bool:

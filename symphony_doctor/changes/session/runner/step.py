@@ -27,20 +27,13 @@ class ChecklistLine(Struct, frozen=True):
     detail: str = ""
 
 
-class Setback(Struct, frozen=True):
-    """The damage of a failed change, by which a step decides whether to undo itself."""
-
-    restorable_nodes: frozenset[str]
-    """the nodes that the change has stopped, that no longer serve, and that could run with their former files"""
-    has_lost_writes: bool
-
-
 class RollbackLine(Struct, frozen=True):
     """The line that reports the undo of a step. ``node`` is a node that must start to load its former files."""
 
     text: str
     node: str = ""
     has_failed: bool = False
+    """the step stays, and ``text`` is a sentence on the reason"""
 
 
 class ChangeStep(ABC):
@@ -77,8 +70,8 @@ class ChangeStep(ABC):
         Return the lines for the screen; ``None`` for one line that reports the step as done.
         """
 
-    async def undo(self, change: ConfirmedChange, setback: Setback) -> Sequence[RollbackLine]:  # noqa: ARG002 - for subclasses
-        """Take back the part of the step that has caused a setback, as far as that is safe. By default it stays."""
+    async def undo(self, change: ConfirmedChange) -> Sequence[RollbackLine]:  # noqa: ARG002 - for subclasses
+        """Take the step back after a failure of its plan, as far as that is safe. By default it stays."""
         return ()
 
     def close(self) -> None:  # noqa: B027 - few steps need it
