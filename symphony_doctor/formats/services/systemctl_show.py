@@ -37,14 +37,14 @@ def loaded_units(output: str) -> list[UnitSettings]:
     """Return the settings of each unit in the output; none if it is not systemd's."""
     units = []
     for block in output.split("\n\n"):
-        settings: dict[str, tuple[str, ...]] = {}
+        settings: dict[str, list[str]] = {}
         for line in block.split("\n"):
             name, _, value = line.partition("=")
             if value:
                 directive = "EnvironmentFile" if name == "EnvironmentFiles" else name
-                settings[directive] = (*settings.get(directive, ()), _as_written(directive, value))
+                settings.setdefault(directive, []).append(_as_written(directive, value))
         if "Id" in settings and "LoadState" in settings:
-            units.append(UnitSettings(settings))
+            units.append(UnitSettings({key: tuple(values) for key, values in settings.items()}))
     return units
 
 

@@ -62,7 +62,7 @@ def unit_start_of(
     if not has_systemd or is_replaced:
         return None
     line = settings.last("ExecStart")
-    command = expand_variables(command_of(line), _environment(unit, variables_in(line), machine))
+    command = expand_variables(command_of(line), _environment(unit, variables_in(line), machine)) or split(line)
     is_partial = not machine.sees_all_processes() or not _is_plain(unit, command, processes, machine)
     declared = _invocation(command, unit.working_directory or "/", settings.last("User") or "root", machine)
     if is_partial:
