@@ -29,6 +29,8 @@ from symphony_doctor.api import (
     groups,
 )
 from symphony_doctor.internal_api import (
+    Acceptance,
+    acceptance,
     by_key,
     effective,
     node_finding,
@@ -87,7 +89,8 @@ def jetstream_limits(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     How it is seen: max_mem and max_file in the jetstream block of every nats.config, and the stored and reserved sizes
     that each server reports (JSZ). Without nats.config, the doctor reports a server whose limit is less than half of
-    another's. A max_file above the size of the disk is information only.
+    another's. A max_file above the size of the disk is information only. So is a limit that no file sets, because
+    Symphony may set it.
 
     What else it could be: nodes with less memory or disk than the others, limited on purpose. If the lower limit is in
     the newer file and its node works, you choose between the two values, as for CF008.
@@ -137,7 +140,13 @@ def _compare_limit_in_files(
     gets one finding, and such a value must not be copied.
     """
     unset_nodes = tuple(sorted(name for name, size in sizes.items() if size.value is None))
-    if unset_nodes:
+    # If the servers have started with such files, Symphony may set the limit. Only their reports would show otherwise.
+    may_be_set = len(unset_nodes) == len(sizes) and all(
+        acceptance(node) is Acceptance.STARTED and not isinstance(node.jetstream, Seen)
+        for node in cluster.nodes
+        if node.name in unset_nodes
+    )
+    if unset_nodes and not may_be_set:
         finding = _unset_limit_finding(limit, unset_nodes, sizes)
         yield _with_computed_limit(cluster, limit, finding, too_small)
     comparable = {
@@ -231,7 +240,7 @@ def _limit_evidence(limit: str, sizes: _Sizes, expected: str) -> tuple[EvidenceE
 def _unset_limit_finding(limit: str, nodes: tuple[str, ...], sizes: _Sizes) -> Finding:
     """Return the finding for ``nodes`` that do not set a limit. The remedy copies the largest limit of another node.
 
-    If no node sets the limit, the finding is only a precaution. Otherwise these nodes may have lost the setting.
+    If no node sets the limit, the finding is only a note. Otherwise these nodes may have lost the setting.
     """
     resource = "memory" if limit == "max_mem" else "disk space that is free at the start"
     largest = max((size.value for size in sizes.values() if size.value), default=0)
@@ -245,7 +254,10 @@ def _unset_limit_finding(limit: str, nodes: tuple[str, ...], sizes: _Sizes) -> F
         evidence=_limit_evidence(limit, sizes, f"{limit} in the jetstream block"),
         remedies=copy_key(nodes, change, key=f"jetstream.{limit}", model=model),
     )
-    return replace(finding, is_precaution=not largest)
+    if largest:
+        return finding
+    detail = f"Unless Symphony sets it, a server takes 75 % of the {resource}, so the limit can differ and change."
+    return replace(finding, detail=detail, severity=Severity.INFO, is_precaution=True)
 
 
 def _with_computed_limit(
@@ -278,6 +290,7 @@ def _with_computed_limit(
         # it becomes the cause of the other findings on this setting
         explains=(key,),
         is_precaution=False,
+        severity=None,
     )
 
 

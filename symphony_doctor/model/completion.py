@@ -86,6 +86,8 @@ class _Start(NamedTuple):
             return False
         written = self.written[key]
         used = self.in_use[key].value
+        if key == RESOLVER_DIR and self.in_use[key].where == OPEN_FILES:
+            return False  # the written directory has no JWT
         if key == STORE_DIR and isinstance(self.node.store, Seen) and self.in_use[key].where == OPEN_FILES:
             # Open files have their real paths, and follow a store that is moved. So they outrank the file only at the
             # place that the specification gives the store.
@@ -177,8 +179,11 @@ def _is_unexpected(start: _Start, key: str) -> bool:
         return key != ROUTES and not start.uses_written(key)
     if key == STORE_DIR:
         return not is_default_store(f"{used}/jetstream")
-    if key in {MAX_FILE, MAX_MEMORY} or key.startswith("jetstream.limits."):
-        return False  # the server computes the default, or it depends on the version
+    if key in {MAX_FILE, MAX_MEMORY}:
+        # the default is three quarters of what is free, so a round size that is no multiple of three is not one
+        return int(used) % 2**20 == 0 and int(used) % 3 != 0
+    if key.startswith("jetstream.limits."):
+        return False  # the default depends on the version
     is_in_file = any(setting.key in _spellings(key) for setting in start.config.settings)
     if is_in_file and key != JETSTREAM and not key.endswith("host"):
         return False  # the written value cannot be compared, such as a random port

@@ -6,6 +6,8 @@ from enum import Enum
 
 from msgspec import Struct
 
+from symphony_doctor.model.configuration import Listen
+
 
 class DeniedData(Struct, frozen=True):
     """A directory with data that the user of the server cannot use. ``directory`` has no symbolic link in it.
@@ -117,6 +119,16 @@ class UnitStart(Struct, frozen=True):
         return self.declared.user not in {"root", self.running.user}
 
 
+class OpenFiles(Struct, frozen=True):
+    """What a running server has open, by the paths that it sees. They have no links, and follow a renaming."""
+
+    store: str = ""
+    """its jetstream directory. Empty if unknown: an idle server can close all these files"""
+    logs: tuple[str, ...] = ()
+    listening: tuple[Listen, ...] = ()
+    """the listening sockets in its network namespace, also those of other programs"""
+
+
 class Instance(Struct, frozen=True):
     """The systemd unit or the process that belongs to the directory of a node. A copy of a directory has neither.
 
@@ -141,9 +153,9 @@ class Instance(Struct, frozen=True):
     """the options of its running process that replace settings of nats.config"""
     is_program_replaced: bool = False
     """the file of the running program was replaced or removed since the start, or the unit now starts another one"""
-    open_store: str = ""
-    """the JetStream directory in which the server has files open, as it sees that path, without symbolic links. It
-    follows a directory that was renamed. Empty if unknown: an idle server can close all these files"""
+    open_files: OpenFiles = OpenFiles()
+    accounts_beside_store: str = ""
+    """the directory accounts/ beside the store, if it has JWTs and the one that nats.config names has none"""
     pending_start: UnitStart | None = None
     """by the files of the unit, if they have changed since systemd loaded them"""
     dependent_units: tuple[str, ...] = ()

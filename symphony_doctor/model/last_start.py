@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import posixpath
+import re
 from enum import IntEnum
 from typing import Final
 
 from symphony_doctor.model.certificate import Port
 from symphony_doctor.model.cluster import Node
+from symphony_doctor.model.config_values import listener_of
 from symphony_doctor.model.configuration import Listen
 from symphony_doctor.model.effective import (
     CLUSTER_NAME,
@@ -23,7 +25,7 @@ from symphony_doctor.model.effective import (
 )
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.identity import Located
-from symphony_doctor.model.listeners import ALL_INTERFACES
+from symphony_doctor.model.listeners import ALL_INTERFACES, LOOPBACK_HOSTS
 from symphony_doctor.model.log import Log
 from symphony_doctor.model.lookup import items_of
 from symphony_doctor.model.units import unit_start
@@ -68,8 +70,9 @@ def _is_serving(node: Node) -> bool:
         return False  # another server responds at its address
     if any(log.fatal for log in items_of(node.log)):
         return False
-    has_open_store = isinstance(node.instance, Seen) and bool(node.instance.value.open_store)
-    return has_open_store or isinstance(node.greeting, Seen) or isinstance(node.server, Seen)
+    has_open_store = isinstance(node.instance, Seen) and bool(node.instance.value.open_files.store)
+    is_listening = has_open_store or "host" in _bound_hosts(node)
+    return is_listening or isinstance(node.greeting, Seen) or isinstance(node.server, Seen)
 
 
 def last_good_start(node: Node) -> float | None:
@@ -136,9 +139,11 @@ def values_in_use(node: Node) -> dict[str, Located[str]]:
 
     The keys are those of ``values_by_key``. An empty host stands for all interfaces.
     """
-    values: dict[str, Located[str]] = {}
-    if isinstance(node.instance, Seen) and (open_store := node.instance.value.open_store):
-        values[STORE_DIR] = Located(posixpath.dirname(open_store), OPEN_FILES)
+    values = _bound_hosts(node)
+    if isinstance(node.instance, Seen):
+        instance = node.instance.value
+        paths = {STORE_DIR: posixpath.dirname(instance.open_files.store), RESOLVER_DIR: instance.accounts_beside_store}
+        values |= {key: Located(path, OPEN_FILES) for key, path in paths.items() if path}
     log = logged_start(node)
     if log is not None and (logged := log.started_with) is not None:
         texts = {
@@ -153,6 +158,25 @@ def values_in_use(node: Node) -> dict[str, Located[str]]:
     if _is_serving(node):
         values |= _reported_values(node)
     return values
+
+
+def _bound_hosts(node: Node) -> dict[str, Located[str]]:
+    """Return the address to which each port in nats.config is bound on the host of a running server."""
+    if not node.has_process or not isinstance(node.nats_config, Seen):
+        return {}
+    listening = node.instance.get().open_files.listening
+    hosts = {}
+    for prefix in ("", "websocket.", "cluster."):
+        written = listener_of(node.nats_config.value, prefix)
+        sockets = [bound for bound in listening if written and bound.port == written.port]
+        if written is None or len(sockets) != 1:
+            continue
+        bound_host = "" if sockets[0].host in ALL_INTERFACES else sockets[0].host or ""
+        # a name in the file may resolve to that address
+        is_name = re.search("[g-z]", written.host or "", re.IGNORECASE) is not None
+        may_be_written = is_name and bound_host and (written.host == "localhost") == (bound_host in LOOPBACK_HOSTS)
+        hosts[f"{prefix}host"] = Located(written.host or "" if may_be_written else bound_host, OPEN_FILES)
+    return hosts
 
 
 def _reported_values(node: Node) -> dict[str, Located[str]]:

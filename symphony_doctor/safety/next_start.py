@@ -113,7 +113,7 @@ def store_in_use(node: Node) -> str:
     logged = {log.store_directories[-1] for log in items_of(node.log) if log.store_directories}
     if len(logged) == 1:
         return logged.pop()
-    return node.instance.value.open_store if isinstance(node.instance, Seen) else ""
+    return node.instance.value.open_files.store if isinstance(node.instance, Seen) else ""
 
 
 def _dropped_store_dir(cluster: Cluster, node: Node) -> Iterator[SeparatingSetting]:

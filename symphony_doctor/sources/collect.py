@@ -178,12 +178,15 @@ class _Collector:
         async def read_again(node: NodeDirectory, read: NodeFiles, completed_files: NodeFiles) -> NodeFiles:
             if self._request.read_data and (directories := unread_directories(completed_files)):
                 again = await self._read_node(node, this_machine, directories)
+                instance = read.instance
+                if isinstance(instance, Seen) and isinstance(again.instance, Seen):
+                    instance = replace(instance, value=replace(instance.value, denied=again.instance.value.denied))
                 read = replace(
                     read,
                     account_files=again.account_files,
                     stream_directories=again.stream_directories,
                     store=again.store,
-                    instance=again.instance,
+                    instance=instance,
                 )
             return without_unused_data(read, completed_files)
 

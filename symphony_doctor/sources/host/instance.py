@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.formats.services.command_line import is_server, overriding_options
-from symphony_doctor.model.instance import Instance, Override, UnitStart
+from symphony_doctor.model.instance import Instance, OpenFiles, Override, UnitStart
 from symphony_doctor.sources.discovery.search import FILES, SYMPHONY, directories_in
 from symphony_doctor.sources.discovery.systemd import SymphonyUnit, dependent_units, units
 from symphony_doctor.sources.host.machine import Machine, Process
@@ -57,7 +57,7 @@ def instance_of(node: NodeDirectory, machine: Machine) -> Instance | None:
         start=start,
         overrides=overrides_in(process.words for process in processes),
         is_program_replaced=_is_program_replaced(start, processes, machine),
-        open_store=max(map(machine.open_store, processes), default=""),
+        open_files=files_of_server(map(machine.open_files, processes)),
     )
     if unit is None:
         return instance
@@ -167,6 +167,11 @@ def overrides_in(command_lines: Iterable[Sequence[str]]) -> tuple[Override, ...]
     """Return the options of a node's processes that replace settings of nats.config."""
     options = chain.from_iterable(map(overriding_options, command_lines))
     return tuple(Override(*option) for option in options)
+
+
+def files_of_server(open_files: Iterable[OpenFiles]) -> OpenFiles:
+    """Return the open files of the server among those of a node's processes, which can include a wrapper."""
+    return max(open_files, key=lambda files: (files.store, files.logs), default=OpenFiles())
 
 
 def latest_start(starts: Iterable[float | None]) -> float | None:

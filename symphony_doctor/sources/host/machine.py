@@ -11,6 +11,7 @@ import threading
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
+from itertools import islice, takewhile
 from pathlib import Path, PurePath
 from typing import TYPE_CHECKING, Any, Final, Literal, TypeVar
 
@@ -18,10 +19,11 @@ from msgspec import Struct
 
 from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.formats.services.command_line import is_server, program_of
-from symphony_doctor.formats.services.open_files import store_of
+from symphony_doctor.formats.services.open_files import open_files
 from symphony_doctor.formats.services.process_start import start_time_in
 from symphony_doctor.formats.services.systemd_unit import ANSWER_SECONDS, unit_in_cgroup
 from symphony_doctor.model.evidence import Seen
+from symphony_doctor.model.instance import OpenFiles
 from symphony_doctor.sources.child_environment import child_environment
 from symphony_doctor.sources.files.file_system import LOCAL, FileSystem
 from symphony_doctor.sources.files.reading import list_directory, read_file, read_link, text_of
@@ -120,8 +122,8 @@ class Machine(ABC):
         return {name: value for name, separator, value in assignments if separator}
 
     @abstractmethod
-    def open_store(self, process: Process) -> str:
-        """Return the JetStream directory in which a process has files open; empty if none is known."""
+    def open_files(self, process: Process) -> OpenFiles:
+        """Return the store, the logs and the ports that a process has open, as far as they can be seen."""
 
     @abstractmethod
     def unit_candidates(self, folder: str) -> Iterable[str]:
@@ -172,13 +174,16 @@ class LocalMachine(Machine):
         """Return the variables of a process as ``NAME=VALUE``."""
         return _strings_in(process.folder / "environ")
 
-    def open_store(self, process: Process) -> str:
-        """Search the descriptors up to the first in a store: a server has one for each of its clients, too."""
+    def open_files(self, process: Process) -> OpenFiles:
+        """Read the descriptors of a process, and the listening sockets, which come first in their tables."""
+        items: list[str] = []
         with suppress(OSError), os.scandir(process.folder / "fd") as descriptors:
-            for descriptor in descriptors:
-                if store := store_of(read_link(descriptor.path) or ""):
-                    return store
-        return ""
+            items += (read_link(descriptor.path) or "" for descriptor in descriptors)
+        for table in ("tcp", "tcp6"):
+            with suppress(OSError), (process.folder / "net" / table).open() as lines:
+                listening = takewhile(lambda line: " 0A " in line, islice(lines, 1, None))
+                items += (line.split()[1] for line in listening)
+        return open_files(items)
 
     def unit_candidates(self, folder: str) -> Iterator[str]:
         """Yield the entries that mention Symphony."""
@@ -259,10 +264,10 @@ class RemoteMachine(Machine):
         """Return the variables of a process as ``NAME=VALUE``."""
         return self._remote.words_in(process.folder / "environ")
 
-    def open_store(self, process: Process) -> str:
-        """Return the store that the host has reported with the process."""
-        stores = {str(reported.number): reported.open_store for reported in self._remote.processes()}
-        return stores[process.folder.name]
+    def open_files(self, process: Process) -> OpenFiles:
+        """Return those that the host has reported with the process."""
+        by_number = {str(reported.number): reported.open_files for reported in self._remote.processes()}
+        return by_number[process.folder.name]
 
     def unit_candidates(self, folder: str) -> Iterable[str]:
         """Return the entries that mention Symphony. The host searches them, because it has hundreds."""

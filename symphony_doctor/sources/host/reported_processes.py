@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from symphony_doctor.formats.services.command_line import is_server, program_of
 from symphony_doctor.model.instance import Instance
 from symphony_doctor.sources.discovery.search import directories_in
-from symphony_doctor.sources.host.instance import latest_start, overrides_in
+from symphony_doctor.sources.host.instance import files_of_server, latest_start, overrides_in
 from symphony_doctor.sources.node.directory import NodeDirectory
 
 if TYPE_CHECKING:
@@ -44,7 +44,7 @@ def container_instance(node: NodeDirectory, reported: Iterable[ServerProcess]) -
         is_running=True,
         started_at=latest_start(process.started_at for process in processes),
         overrides=overrides_in(process.words for process in processes),
-        open_store=max(process.open_store for process in processes),
+        open_files=files_of_server(process.open_files for process in processes),
     )
 
 

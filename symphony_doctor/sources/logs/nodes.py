@@ -12,9 +12,12 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from symphony_doctor.model.evidence import Evidence, EvidenceState, Missing, Reason, Seen
+from symphony_doctor.model.identity import Located
+from symphony_doctor.model.last_start import OPEN_FILES
 from symphony_doctor.model.log import Log
 from symphony_doctor.model.log_history import EntryKind, History
 from symphony_doctor.model.lookup import items_of
+from symphony_doctor.model.store_paths import is_same_path
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.logs import files as log_files
 from symphony_doctor.sources.logs.corrections import with_corrections
@@ -86,12 +89,43 @@ async def _read_all_logs(
     if since is not None:
         request = replace(request, seconds=max(request.seconds, _HISTORY_SECONDS))
     node_reads = (
-        _read_within_limits(request, node, node_files, hosts, mask)
+        _read_within_limits(request, node, _with_log_in_use(node, node_files, files), hosts, mask)
         for node, node_files in zip(nodes, files, strict=True)
     )
     given_reads = (log_files.collect_given(file, mask, request.deadline(), since=since) for file in request.logs)
     node_logs, given_logs = await asyncio.gather(asyncio.gather(*node_reads), asyncio.gather(*given_reads))
     return node_logs, given_logs
+
+
+def _with_log_in_use(place: NodeDirectory, node: NodeFiles, all_nodes: list[NodeFiles]) -> NodeFiles:
+    """Return a node whose ``logfile`` is the one that its server has open, because Symphony can set another one.
+
+    A stopped node gets the path that the servers on the other hosts have.
+    """
+    if not isinstance(node.nats_config, Seen) or not isinstance(node.instance, Seen) or _container_with_output(place):
+        return node
+    if node.instance.value.is_running:
+        paths = {_unwritten_log(node)}
+    else:
+        running = (peer for peer in all_nodes if isinstance(peer.instance, Seen) and peer.instance.value.is_running)
+        paths = {_unwritten_log(peer) for peer in running if peer.host != node.host}
+    path = paths.pop() if len(paths) == 1 else ""
+    if not path:
+        return node
+    config = replace(node.nats_config.value, log_file=Located(path, OPEN_FILES))
+    return replace(node, nats_config=replace(node.nats_config, value=config))
+
+
+def _unwritten_log(node: NodeFiles) -> str:
+    """Return a log that a running server has open instead of the one in nats.config, preferably one named for NATS."""
+    open_logs = node.instance.get().open_files.logs
+    written = node.nats_config.value.log_file if isinstance(node.nats_config, Seen) else None
+    written_path = written.value if written is not None else ""
+    # only the open files that end in .log are known
+    may_be_open = not written_path.endswith(".log") or any(is_same_path(path, written_path) for path in open_logs)
+    if written_path and may_be_open:
+        return ""
+    return max(open_logs, key=lambda path: "nats" in Path(path).name, default="")
 
 
 def _keep_logs(request: Request, node: NodeDirectory, files: NodeFiles, outputs: Outputs, hosts: NodeHosts) -> None:

@@ -62,8 +62,9 @@ class Tls(Struct, frozen=True):
         If no client certificate is set, the copy uses the certificate and key of the first local node that has a key,
         provided that they can be loaded.
         """
-        tls_blocks = [config.client_tls for config in configs if config.client_tls is not None]
-        local_files = _certificate_files(tls_blocks)
+        all_configs = list(configs)
+        tls_blocks = [config.client_tls for config in all_configs if config.client_tls is not None]
+        local_files = _certificate_files(tls_blocks) or _certificates_beside(all_configs)
         # the PEM contents of the certificates that this command has read on other hosts and in pods
         remote_contents = tuple(sorted(set(remote_certificates().values())))
         trusting_nodes = replace(self, of_nodes=tuple(local_files), of_remote_nodes=remote_contents)
@@ -85,6 +86,16 @@ def _certificate_files(tls_blocks: Iterable[ClientTls]) -> list[Path]:
     """Return the certificate files and the CA files that the tls blocks of some nodes name."""
     paths = chain.from_iterable((block.certificate, block.authorities) for block in tls_blocks)
     return [Path(path) for path in paths if path]
+
+
+def _certificates_beside(configs: Iterable[NatsConfig]) -> list[Path]:
+    """Return the certificates beside the nodes' configurations, for a Symphony that gives its server TLS itself."""
+    paths: list[Path] = []
+    for config in configs:
+        for folder in (".", "tls", "certs", "ssl", "pki"):
+            for pattern in ("*.pem", "*.crt"):
+                paths += sorted((Path(config.path).parent / folder).glob(pattern))
+    return [path for path in paths if "key" not in path.name and not path.is_symlink() and path.is_file()]
 
 
 def _with_certificate_of_node(tls: Tls, tls_blocks: Iterable[ClientTls]) -> Tls:

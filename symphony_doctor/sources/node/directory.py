@@ -28,13 +28,13 @@ from symphony_doctor.model.instance import DeniedData, Instance
 from symphony_doctor.model.jetstream import Store, StoreLayout, StreamDirectory, UnusedStore
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.discovery.container import Container
-from symphony_doctor.sources.files.file_system import LOCAL, FileSystem, UnreachedError
+from symphony_doctor.sources.files.file_system import LOCAL, MAX_ENTRIES, FileSystem, UnreachedError
 from symphony_doctor.sources.files.partial_read import PartialRead, settle
 from symphony_doctor.sources.node.accounts import SMALL_LIMIT, ResolverDirectory
 from symphony_doctor.sources.node.certificates import locate_client_tls, read_certificates, read_route_trust
 from symphony_doctor.sources.node.file_access import is_in_container_of_server, may_be_public, read_access
 from symphony_doctor.sources.node.ownership import denied_in_resolver, denied_in_store
-from symphony_doctor.sources.node.paths import NodePaths
+from symphony_doctor.sources.node.paths import ACCOUNTS, NodePaths
 from symphony_doctor.sources.node.store import REREAD_AFTER_SECONDS, StoreDirectory, unused_stores
 from symphony_doctor.sources.node.store_layout import can_have_layout, layout_of
 from symphony_doctor.sources.node.stream_configs import StreamConfigReader
@@ -200,10 +200,26 @@ class NodeReader:
         await asyncio.gather(*(self._settle(read, deadline) for read in reads))
         if self._failures:
             return
+        if isinstance(self._instance, Seen) and self._instance.value.is_running and self._lacks_jwts():
+            await self._settle(self._find_accounts_beside_store, deadline)
         # Walk the store only after the streams were listed. A server creates the Raft group of a stream before the
         # stream's directory, so the walk then finds the group of every listed stream.
         if not await self._settle(self._read_trees, deadline):
             self._unread_trees = self._failures[None]
+
+    def _lacks_jwts(self) -> bool:
+        accounts = self._found_accounts(NOT_ASKED)
+        return not accounts.value if isinstance(accounts, Seen) else accounts.is_absence
+
+    def _find_accounts_beside_store(self) -> None:
+        """Look for JWTs where the specification has them. A server stores some at each start, so it must have them."""
+        if not isinstance(self._instance, Seen) or not isinstance(self._store, StoreDirectory) or self.container:
+            return
+        instance = self._instance.value
+        directory = Path(instance.open_files.store or self._store.path).parent.parent / ACCOUNTS
+        names = self.files.list_directory(directory, MAX_ENTRIES)
+        if isinstance(names, Seen) and any(name.endswith(".jwt") for name in names.value):
+            self._instance = replace(self._instance, value=replace(instance, accounts_beside_store=str(directory)))
 
     def _read_trees(self) -> None:
         """Read the layout of the store, and find the data that belongs to another user than the server.

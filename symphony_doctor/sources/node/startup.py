@@ -83,7 +83,10 @@ def _output_file_problems(config: Map, locate: Locate, files: FileSystem) -> Ite
     settings = {"log_file": config.get("log_file", "logfile"), "pid_file": config.get("pid_file", "pidfile")}
     for name, value in settings.items():
         path = _locate_value(value, locate)
-        if path is not None and value is not None and _is_absent(path.parent, files):
+        # a unit makes its directory in /run at each start, and systemd removes it at each stop
+        if path is None or value is None or path.is_relative_to("/run") or path.is_relative_to("/var/run"):
+            continue
+        if _is_absent(path.parent, files):
             yield Problem(value.position, f"{name}: the directory {path.parent} does not exist")
 
 

@@ -19,7 +19,7 @@ come in the same order:
     G bytes     the total byte limit for the logs that follow, newest first
     g path      the status of a log, its inode, size and mtime, and the end of its content
     V           the server processes as for W, but at once, with their start, their cgroups in place of the limits,
-                and after the working directory one open file of their store
+                and after the working directory one open file of their store, their open logs, and the listening sockets
     A           the user that runs the script, as a number
     E path      the strings of a file in /proc, on one line
     I path      its device and inode, which are the same under all its names
@@ -60,9 +60,10 @@ from typing import Final
 from msgspec import Struct, field
 
 from symphony_doctor.formats.logs import journald
-from symphony_doctor.formats.services.open_files import store_of
+from symphony_doctor.formats.services.open_files import open_files
 from symphony_doctor.formats.services.process_start import start_time
 from symphony_doctor.formats.services.systemd_unit import ANSWER_SECONDS
+from symphony_doctor.model.instance import OpenFiles
 from symphony_doctor.model.jetstream import Disk
 from symphony_doctor.sources.files.file_system import device_of, inode_of, shared_directory
 from symphony_doctor.sources.files.links import PathEntry
@@ -236,15 +237,18 @@ running() {
   done | sed -n "$runs" | head -n MAX_PROCESSES
 }
 working() { d=$(ls -ld /proc/"$1"/cwd); case $d in *' -> '*) d=${d#*' -> '};; *) d=;; esac; }
-stored() {
-  QUOTING_STYLE=literal ls -ln /proc/"$1"/fd | grep -E -m 1 '/jetstream/[^/]+/(streams|_js_)/' | sed 's|^[^/]*||'
+opened() {
+  g=$(QUOTING_STYLE=literal ls -ln /proc/"$1"/fd | grep -F ' -> /' | sed 's|^[^/]*||')
+  { printf '%s\n' "$g" | grep -E -m 1 '/jetstream/[^/]+/(streams|_js_)/'; printf '%s\n' "$g" | grep '[.]log$'
+    for a in tcp tcp6; do sed -n '1d;/ 0A /!q;s/^ *[0-9]*: \([^ ]*\).*/\1/p' /proc/"$1"/net/$a; done
+  } | tr '\n' '\002'
 }
 listed() {
   boot=$(sed -n 's/^btime //p' /proc/stat)
   running | while IFS= read -r words; do
     tick; p=${words%% *}; working "$p"; g=; IFS= read -r g </proc/"$p"/stat; set -- ${g##*) }
     g=; while IFS= read -r a; do g=$g$a$x; done </proc/"$p"/cgroup
-    printf '%s 0 0 %s %s\n%s\n%s\n%.100000s\n' "$p" "$boot" "${20}" "$g" "$d$x$(stored "$p")" "${words#* "$x"}"
+    printf '%s 0 0 %s %s\n%s\n%s\n%.100000s\n' "$p" "$boot" "${20}" "$g" "$d$x$(opened "$p")" "${words#* "$x"}"
   done
 }
 servers() {
@@ -348,7 +352,7 @@ class ServerProcess(Struct, frozen=True):
     directory: str
     words: list[str]
     started_at: float | None = None
-    open_store: str = ""
+    open_files: OpenFiles = OpenFiles()
 
 
 class HostFacts(Struct):
@@ -469,7 +473,7 @@ def server_processes(report: bytes) -> tuple[ServerProcess, ...]:
             continue
         pid, threads, waiting_threads, boot_time, start_ticks = numbers.groups("")
         cgroup_lines, paths, arguments = (line.rstrip("\2") for line in text_lines)
-        directory, _, open_file = paths.partition("\2")
+        directory, *opened = paths.split("\2")
         process = ServerProcess(
             number=int(pid),
             threads=int(threads),
@@ -478,7 +482,7 @@ def server_processes(report: bytes) -> tuple[ServerProcess, ...]:
             directory=directory,
             words=arguments.split("\2"),
             started_at=start_time(boot_time, start_ticks),
-            open_store=store_of(open_file),
+            open_files=open_files(opened),
         )
         processes.append(process)
     return tuple(processes)

@@ -5,11 +5,13 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import shutil
+import socket
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from symphony_doctor.model.instance import Instance
 from symphony_doctor.sources.deadline import Deadline
@@ -36,7 +38,11 @@ def running(node: Path, *open_files: Path) -> Iterator[None]:
         yield
 
 
-def instance(directory: Path) -> Instance:
+def without_sockets(found: Instance) -> Instance:
+    return replace(found, open_files=replace(found.open_files, listening=()))
+
+
+def instances(directory: Path) -> tuple[Instance, Instance]:
     node = NodeDirectory(directory)
 
     async def remote() -> Instance | None:
@@ -47,9 +53,21 @@ def instance(directory: Path) -> Instance:
             await files.close()
 
     local = instance_of(node, LocalMachine())
-    assert local is not None
-    assert asyncio.run(remote()) == local
+    return local, asyncio.run(remote())
+
+
+def instance(directory: Path) -> Instance:
+    local, remote = instances(directory)
+    # other tests open and close ports
+    assert without_sockets(remote) == without_sockets(local)
     return local
+
+
+def test_the_open_logs_and_the_bound_addresses_are_seen(tmp_path: Path) -> None:
+    with running(tmp_path, tmp_path / "my logs/nats.log"), socket.create_server(("127.0.0.7", 0)) as server:
+        for found in instances(tmp_path):
+            assert str(tmp_path / "my logs/nats.log") in found.open_files.logs
+            assert server.getsockname() in [(bound.host, bound.port) for bound in found.open_files.listening]
 
 
 @pytest.mark.parametrize(
@@ -63,7 +81,7 @@ def instance(directory: Path) -> Instance:
 )
 def test_the_open_files_show_the_store(file: str, store: str, tmp_path: Path) -> None:
     with running(tmp_path, tmp_path / "nats.log", tmp_path / file):
-        assert instance(tmp_path).open_store == (store and str(tmp_path / store))
+        assert instance(tmp_path).open_files.store == (store and str(tmp_path / store))
 
 
 @pytest.mark.parametrize(

@@ -8,6 +8,7 @@ import time
 from collections.abc import Iterator
 from datetime import datetime
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 from msgspec.structs import replace
@@ -26,9 +27,11 @@ from symphony_doctor.api import (
 from symphony_doctor.diagnosis.engine.diagnose import diagnose
 from symphony_doctor.model.command import SettingChange
 from symphony_doctor.model.completion import with_completed_configs
-from symphony_doctor.model.instance import Instance, Override
+from symphony_doctor.model.configuration import Listen
+from symphony_doctor.model.instance import Instance, OpenFiles, Override
 from symphony_doctor.model.server import Greeting
 from symphony_doctor.model.steps import Edit
+from symphony_doctor.sources.nats.credentials import Tls
 from symphony_doctor.sources.observation import NodeFiles, ServerAnswers
 from symphony_doctor.testing import judge, judge_all
 from tests.unit.checks.trees import Tree, assembled, observed
@@ -270,9 +273,71 @@ def test_open_files_outrank_the_file_unless_the_store_may_have_been_moved(
     is_used: bool,  # noqa: FBT001
 ) -> None:
     node = tree.cluster().node("node1")
-    process = Instance(is_running=True, started_at=time.time() + 1, open_store=open_store)
-    (completed,) = with_completed_configs([replace(node, instance=Seen(process, "node1"))])
+    (completed,) = with_completed_configs([replace(node, instance=process(open_files=OpenFiles(open_store)))])
     assert completed.nats_config.get().is_set_by_symphony("jetstream.store_dir") == is_used
+
+
+def process(**fields: object) -> Seen[Instance]:
+    """Return a process that has started after the files were written."""
+    return Seen(Instance(is_running=True, started_at=time.time() + 1, **fields), "node1")
+
+
+@pytest.mark.parametrize(
+    ("written", "bound", "host"),
+    [
+        ("", "10.0.0.1", "10.0.0.1"),
+        ("localhost", "10.0.0.1", "10.0.0.1"),
+        ("10.0.0.1", "::", ""),
+        ("localhost", "127.0.0.1", None),
+        ("node1.example.com", "10.0.0.1", None),
+        ("", "::", None),
+    ],
+)
+def test_without_a_log_the_sockets_show_the_host(tree: Started, written: str, bound: str, host: str | None) -> None:
+    if written:
+        tree.append("node1", f'host: "{written}"\n')
+    sockets = OpenFiles(listening=(Listen(bound, 4222, "/proc"),))
+    (node,) = with_completed_configs([replace(tree.cluster().node("node1"), instance=process(open_files=sockets))])
+    assert {setting.key: setting.shown for setting in node.nats_config.get().set_by_symphony}.get("host") == host
+
+
+def test_without_a_log_the_jwts_are_found_beside_the_store(tree: Started) -> None:
+    tree.replace("node1", "nats.config", '"accounts"', '"unused"')
+    directory = tree.directory("node1")
+    (directory / "unused").mkdir()
+    running = process(open_files=OpenFiles(f"{directory}/storage/jetstream")).value
+    with patch("symphony_doctor.sources.node_hosts.NodeHosts.instance", return_value=running):
+        node = tree.cluster(["node1"]).node("node1")
+    assert tree.user.key in node.accounts.get()
+    assert node.nats_config.get().is_set_by_symphony("resolver.dir")
+
+
+def test_the_log_that_the_server_has_open_is_read(tree: Started) -> None:
+    tree.start(port=4333)
+    directory = tree.directory("node1")
+    log = (directory / "nats.log").rename(directory / "server.log")
+    running = Instance(is_running=True, started_at=time.time() - 5, open_files=OpenFiles(logs=(str(log),)))
+    with patch("symphony_doctor.sources.node_hosts.NodeHosts.instance", return_value=running):
+        assert set_by_symphony(tree.cluster(["node1"]), "node1") == {"port": "4333"}
+
+
+def test_a_directory_in_run_comes_with_the_start(tree: Started) -> None:
+    tree.append("node2", 'pid_file: "/run/made-by-the-unit/nats.pid"\n')
+    assert not cannot_start(tree.cluster().node("node2"))
+
+
+def test_limits_that_no_file_sets_are_no_warning(tree: Started) -> None:
+    tree.everywhere("  max_file: 1GB\n")
+    assert [finding.severity for finding in judge("CF003", tree.cluster()).findings] == [Severity.INFO]
+    tree.start()
+    assert not judge("CF003", tree.running()).findings
+
+
+def test_certificates_beside_the_configuration_are_trusted_if_it_names_none(tree: Started) -> None:
+    for name in ("tls/ca.pem", "tls/server-key.pem", "storage/other.pem"):
+        tree.write("node1", name, "")
+    tls = Tls().with_nodes([tree.cluster().node("node1").nats_config.get()])
+    assert tls.of_nodes == (tree.directory("node1") / "tls/ca.pem",)
 
 
 def test_a_template_that_has_started_is_not_called_unreadable(tree: Started) -> None:
@@ -280,9 +345,9 @@ def test_a_template_that_has_started_is_not_called_unreadable(tree: Started) -> 
     for name in tree.names:
         tree.write(name, "nats.log", "")
     files = observed(tree.directory("node1"))
-    process = Instance(is_running=True, started_at=time.time() + 1, open_store="/srv/storage/jetstream")
+    running = process(open_files=OpenFiles("/srv/storage/jetstream"))
     assert judge("CF001", assembled(files)).findings
-    assert not judge("CF001", assembled([replace(files[0], instance=Seen(process, "node1"))])).findings
+    assert not judge("CF001", assembled([replace(files[0], instance=running)])).findings
 
 
 @pytest.mark.parametrize(("key", "is_offered"), [("port", False), ("ping_max", True)])
