@@ -155,7 +155,11 @@ class DoctorClient(Client):
             for response in self._resp_map.values():
                 if not response.done():
                     response.set_exception(nats.errors.ConnectionClosedError())
-        await super()._close(status, do_cbs)
+        try:
+            await super()._close(status, do_cbs)
+        except OSError:
+            # nats-py flushes first, also to a server that has reset the connection, and in a task that nothing awaits
+            self.abort()
 
 
 async def ignore_error(_error: Exception) -> None:
