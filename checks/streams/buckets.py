@@ -114,14 +114,16 @@ def _finding(cluster: Cluster, subject: Subject, streams_by_node: Mapping[str, S
         title = "The system buckets do not exist"
         detail = f"Symphony needs seven system buckets in {account}: {', '.join(SYSTEM_BUCKETS)}."
     is_needed = _has_existed(cluster, buckets) or not _stream_names_in(cluster, key)
+    remedies = _remedies(cluster, nodes[0], buckets)
     if not is_needed:
-        detail = f"No mirror or backup shows that {account} had more buckets. Symphony may create them when needed."
+        detail = "No mirror or backup shows that it ever existed. Symphony may create a bucket at its first use."
+        remedies = (Remedy("Only if it had data: restore it from a backup before any node restarts", ()),)
     return node_finding(
         title=title,
         detail=detail,
         subject=subject,
         evidence=(EvidenceEntry(node, streams_by_node[node].where, subject.name, "missing") for node in nodes),
-        remedies=_remedies(cluster, nodes[0], buckets),
+        remedies=remedies,
         severity=None if is_needed else Severity.INFO,
     )
 

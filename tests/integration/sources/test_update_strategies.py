@@ -1,15 +1,20 @@
 """What the doctor concludes from a StatefulSet and its budget, against the real controllers. The pods only sleep."""
 
 import json
+import shlex
 
 import pytest
 from msgspec import convert
+from msgspec.structs import replace
 from symphony_doctor.checks.remedies.charts import turn_rollout_off
 
+from symphony_doctor.api import Seen
 from symphony_doctor.formats.services.kubernetes_objects import BudgetObject, PodObject
 from symphony_doctor.formats.services.stateful_sets import RevisionObject, StatefulSetObject
+from symphony_doctor.testing import changed, healthy, judge
 from tests.support.images import IMAGE
 from tests.support.kubernetes import CAN_RUN, WHY, cluster, wait
+from tests.unit.checks.pods import POD
 
 pytestmark = [pytest.mark.cluster, pytest.mark.skipif(not CAN_RUN, reason=WHY)]
 
@@ -92,4 +97,16 @@ def test_half_of_three_pods_are_two_evictions(kubernetes):
         }
     )  # fmt: skip
     wait(lambda: workload.get("pdb")[0]["status"]["disruptionsAllowed"] > 0, "the status of the budget")
-    assert convert(workload.get("pdb")[0], BudgetObject).max_evictions == 2
+
+    def max_evictions():
+        return convert(workload.get("pdb")[0], BudgetObject).max_evictions
+
+    assert max_evictions() == 2
+    pod = Seen(replace(POD, namespace="default", budgets=Seen(("half",), "budgets"), max_evictions=2), "pod")
+    nodes = healthy()
+    for node in nodes.nodes:
+        nodes = changed(nodes, node.name, pod=pod)
+    (finding,) = judge("K8004", nodes).findings
+    (command,) = finding.remedies[0].lines
+    kubernetes.kubectl(*shlex.split(command)[1:])
+    wait(lambda: max_evictions() == 1, "a budget for one eviction")

@@ -174,6 +174,10 @@ ELSEWHERE: Mapping[str, str] = {
         ),
         "tests/integration/commands/test_kubernetes_objects.py",
     ),
+    **dict.fromkeys(
+        ("K8004 change_object", *(f"{code} turn_rollout_off" for code in ("K8005", "K8008", "K8011", "K8012"))),
+        "tests/integration/sources/test_update_strategies.py",
+    ),
     "CF015 edit": "tests/hosts/test_rebuild_files.py",
     "CF018 rename_keeping_copies": "tests/hosts/test_second_copies.py",
     "RT004 rename_keeping_copies": "tests/hosts/test_second_copies.py",
