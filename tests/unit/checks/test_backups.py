@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.api import SYSTEM_BUCKETS, Cluster, Finding, Seen
+from symphony_doctor.api import Cluster, Finding, Seen
 from symphony_doctor.diagnosis.engine.diagnose import diagnose
 from symphony_doctor.formats import backup_manifest as manifests
 from symphony_doctor.model.cluster import NO_BACKUPS
@@ -22,7 +22,7 @@ from symphony_doctor.testing import healthy, installed_checks, judge, rebuilt
 from symphony_doctor.testing.parts import NOW, SYMPHONY, SYSTEM
 from tests.support.made_backups import saved_stream, write_backup
 
-BUCKET = SYSTEM_BUCKETS[0]
+BUCKET = "KV_symphony_roles"
 OTHER = "A" + "Z" * 55
 METRIC = "symphony_doctor_backup_timestamp_seconds"
 
@@ -148,12 +148,17 @@ def test_without_a_backup_directory_the_screen_is_that_without_the_check() -> No
 
 
 def without_bucket() -> Cluster:
+    """Return a cluster that has lost a system bucket. A user's mirror shows that it existed."""
+
+    def is_kept(stream) -> bool:
+        return stream.config.name != BUCKET or stream.config.mirror is not None
+
     def lose(streams: object) -> object:
         assert isinstance(streams, Seen)
-        return replace(streams, value=tuple(each for each in streams.value if each.config.name != BUCKET))
+        return replace(streams, value=tuple(filter(is_kept, streams.value)))
 
     cluster = healthy()
-    streams = tuple(each for each in cluster.streams if each.name != BUCKET)
+    streams = tuple(filter(is_kept, cluster.streams))
     return replace(
         rebuilt(cluster, (replace(each, streams=lose(each.streams)) for each in cluster.nodes)), streams=streams
     )

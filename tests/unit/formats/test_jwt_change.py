@@ -50,7 +50,7 @@ def test_of_the_same_second_only_further_revocations_decide() -> None:
 def test_the_issuer_signs_again_else_another_trusted_key() -> None:
     assert operator_seed(jwt(10, SIGNING), SEEDS, {OWN, SIGNING}) == SEEDS[SIGNING]
     assert operator_seed(jwt(10), {key: SEEDS[key] for key in (FOREIGN, SIGNING)}, {OWN, SIGNING}) == SEEDS[SIGNING]
-    with pytest.raises(JwtChangeError, match="no seed"):
+    with pytest.raises(JwtChangeError, match="no readable seed"):
         operator_seed(jwt(10), {FOREIGN: SEEDS[FOREIGN]}, {OWN, SIGNING})
 
 
