@@ -55,8 +55,10 @@ from symphony_doctor.model.logins import NEW_CREDENTIALS, login_fault
 from symphony_doctor.model.lookup import (
     by_key,
     describe_consumer_count,
+    ends_abruptly,
     hangs,
     items_of,
+    leader_views,
     logged_errors,
     meta_leader,
     meta_view,
@@ -68,6 +70,7 @@ from symphony_doctor.model.lookup import (
 )
 from symphony_doctor.model.names import format_address
 from symphony_doctor.model.oidc import plain_issuer
+from symphony_doctor.model.peers import peer_label, possible_former_names, server_name_of
 from symphony_doctor.model.pod_failures import fails_to_run, pods_of, ran_out_of_memory, unready_seconds
 from symphony_doctor.model.restore_points import SECOND_COPIES, UNFINISHED_COPY
 from symphony_doctor.model.server import ClientLoad
@@ -116,7 +119,6 @@ from symphony_doctor.safety.lost_machines import (
     has_lost_store,
     has_moved,
     is_host_unreachable,
-    name_of,
     stored_peers,
     voters,
 )
@@ -295,6 +297,7 @@ __all__ = [
     "dropped_settings",
     "edit_stream",
     "effective",
+    "ends_abruptly",
     "exact_error",
     "failed_path",
     "fails_to_run",
@@ -329,6 +332,7 @@ __all__ = [
     "last_good_start",
     "last_ports",
     "last_start",
+    "leader_views",
     "logged_errors",
     "login_fault",
     "lost_at_last_start",
@@ -340,7 +344,6 @@ __all__ = [
     "misnamed_routes",
     "missed_streams",
     "misspelt_symphony_keys",
-    "name_of",
     "namespace_of",
     "nats_models",
     "node_finding",
@@ -352,10 +355,12 @@ __all__ = [
     "own_subjects",
     "owner_repair",
     "owners_after_stop",
+    "peer_label",
     "plain_issuer",
     "pod_awaited_before",
     "pod_name_of",
     "pods_of",
+    "possible_former_names",
     "ran_out_of_memory",
     "read_at",
     "rebuild",
@@ -378,6 +383,7 @@ __all__ = [
     "runs_without_server",
     "second_copies",
     "selects_all",
+    "server_name_of",
     "server_versions",
     "setting_values",
     "shell_line",

@@ -270,7 +270,7 @@ def remove_peer(name: str, peer_id: str, label: str) -> Remedy:
     and no longer knows the name.
     """
     return Remedy(
-        f"Remove peer {label} from the meta group, with system-account credentials",
+        f"Remove peer {name} from the meta group, with system-account credentials",
         (peer_removal(label, peer_id),),
         Risk.DESTRUCTIVE,
         action="meta.remove-peer",

@@ -16,7 +16,7 @@ from symphony_doctor.internal_api import (
     is_host_unreachable,
     is_unusable,
     lost_with,
-    name_of,
+    server_name_of,
     stored_peers,
     voters,
 )
@@ -80,7 +80,7 @@ def _future_directories(members: list[Node], succession: _Succession, new_hosts:
 
 def _peer_names(cluster: Cluster, peer_ids: Iterable[str]) -> list[str]:
     """Return the sorted server names of some peers. An unknown name is ``NAME``, for the operator to fill in."""
-    return sorted(name_of(cluster, peer) or "NAME" for peer in peer_ids)
+    return sorted(server_name_of(cluster, peer) or "NAME" for peer in peer_ids)
 
 
 def _replacement_costs(loss: str, without_raft_state: list[Node]) -> tuple[str, ...]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import cache, partial
 from itertools import chain
 from typing import NamedTuple
 
@@ -37,6 +38,8 @@ from symphony_doctor.internal_api import (
     items_of,
     node_finding,
     node_of,
+    peer_label,
+    possible_former_names,
     returns_with_its_data,
     with_precondition,
 )
@@ -119,7 +122,7 @@ def _unreachable_findings(cluster: Cluster, prediction: Prediction, restart_seco
     A node that went down less than ``restart_seconds`` ago is expected to return, and does not count as absent.
     """
     streams_by_replica_nodes = _unreachable_streams(cluster, prediction, restart_seconds)
-    renamed_by_peer_name = _renamed_servers(cluster, prediction)
+    renamed_by_peer_name = _renamed_servers(cluster)
     on_any_disk = held_by(cluster, *(node.name for node in cluster.nodes))
     deleted: list[StreamKey] = []
     for replica_nodes, streams in sorted(streams_by_replica_nodes.items()):
@@ -270,7 +273,7 @@ def _emptied_disk_finding(
 
 def _pending_rename_finding(cluster: Cluster, name: str, streams: tuple[StreamKey, ...]) -> Finding:
     """Return the finding on a node whose next start, under a new server_name, deletes the only copies of streams."""
-    return node_finding(
+    finding = node_finding(
         title=f"{name} will start with a new server_name and delete the only copy of {plural(len(streams), 'stream')}",
         detail=f"{stream_names(streams)} {verb(len(streams), 'belongs', 'belong')} to the former server_name. "
         f"Do not start {name} before you restore that name.",
@@ -279,6 +282,8 @@ def _pending_rename_finding(cluster: Cluster, name: str, streams: tuple[StreamKe
         evidence=stream_evidence(name, node_of(cluster, name).store.where, "assigned to this server name", streams),
         remedies=keep_name(cluster, name),
     )
+    # the former name of a stopped node is a stale peer
+    return replace(finding, explains=("JS007",))
 
 
 def _replace_lost_machines(cluster: Cluster, replica_nodes: tuple[str, ...]) -> tuple[Remedy, ...]:
@@ -294,24 +299,14 @@ def _replace_lost_machines(cluster: Cluster, replica_nodes: tuple[str, ...]) -> 
     return replace_machines(cluster)
 
 
-def _renamed_servers(cluster: Cluster, prediction: Prediction) -> dict[str, _RenamedServer]:
-    """Return the running servers that may have had another name, by the name of the peer that they were then.
-
-    The candidates for a former name are the server names in the node's log, and the names of the node and of its
-    directory. A peer id is a hash of the server name, so a candidate counts if it gives another id than the node has.
-    """
+def _renamed_servers(cluster: Cluster) -> dict[str, _RenamedServer]:
+    """Return the running servers that may have had another name, by the label of the peer that they were then."""
     renamed = {}
     for node in cluster.nodes:
         if not node.is_up and not node.has_process:
             continue
-        directory_name = (node.directory or "").rpartition("/")[2]
-        candidates = {directory_name, node.name}
-        for log in items_of(node.log):
-            candidates.update(log.former_names)
-        for name in sorted(candidates - {""}):
-            former_peer = peer_id(name)
-            if former_peer != prediction.peer(node.name):
-                renamed[prediction.peer_name(former_peer)] = _RenamedServer(node=node.name, former_name=name)
+        for name in possible_former_names(node):
+            renamed[peer_label(cluster, peer_id(name))] = _RenamedServer(node=node.name, former_name=name)
     return renamed
 
 
@@ -381,11 +376,12 @@ def _unreachable_streams(
     # the streams of a node that is about to be renamed have a separate finding
     streams_of_renamed = set(chain.from_iterable(prediction.renamed.values()))
 
+    label_of = cache(partial(peer_label, cluster))
     streams_by_replica_nodes: dict[tuple[str, ...], list[StreamKey]] = {}
     # `copies` has for each stream the ids of the peers with a complete copy
     for key, peers in prediction.copies.items():
         if peers and peers <= lost_peers and key not in streams_of_renamed:
-            replica_nodes = tuple(sorted(down_name_by_peer.get(peer) or prediction.peer_name(peer) for peer in peers))
+            replica_nodes = tuple(sorted(map(label_of, peers)))
             streams_by_replica_nodes.setdefault(replica_nodes, []).append(key)
     return streams_by_replica_nodes
 

@@ -18,7 +18,6 @@ from symphony_doctor.api import (
     Stream,
     Wait,
     check,
-    peer_id,
     plural,
     preflight_scaling,
     quorum_of,
@@ -71,19 +70,17 @@ def members_missing(cluster: Cluster) -> Iterator[Finding | Gap]:
     # these streams have fewer members than configured replicas
     short_streams = [stream for stream in cluster.streams if _leader_reports_too_few(cluster, stream)]
     do_servers_report = any(isinstance(node.jetstream, Seen) for node in cluster.nodes)
-    if do_servers_report:
-        non_peers = _non_peers_by_reports(cluster)
-        where = "JSZ, meta_cluster"
-    else:
-        # without reports of the servers, the meta group's log on disk has the peers and the members of each stream
-        non_peers = _non_peers_by_meta_logs(cluster)
+    if not do_servers_report:
+        # the meta group's log on disk has the peers, and the members of each stream
         short_streams += _streams_with_too_few_assigned(cluster)
-        where = _IN_META_LOG
+    where = "JSZ, meta_cluster" if do_servers_report else _IN_META_LOG
 
+    quorum = quorum_of(cluster)
+    non_peers = [node for node in cluster.nodes if node.name not in quorum.members and _should_be_meta_peer(node)]
     if non_peers:
         # the streams get their replicas back when these nodes are peers again, so they need no finding of their own
         for node in non_peers:
-            yield _non_peer_finding(node, quorum_of(cluster).size, short_streams, where)
+            yield _non_peer_finding(node, quorum.size, short_streams, where)
         return
     # each preflight tells whether the cluster has room for the missing replicas of one stream
     preflights = preflight_scaling(cluster, ((stream, stream.config.num_replicas) for stream in short_streams))
@@ -91,35 +88,10 @@ def members_missing(cluster: Cluster) -> Iterator[Finding | Gap]:
         yield _too_few_members_finding(cluster, stream, preflight)
 
 
-def _non_peers_by_reports(cluster: Cluster) -> list[Node]:
-    """Return the nodes that run clustered JetStream, and that the servers do not list as peers of the meta group."""
-    members = quorum_of(cluster).members
-    return [node for node in cluster.nodes if node.name not in members and _runs_clustered_jetstream(node)]
-
-
-def _runs_clustered_jetstream(node: Node) -> bool:
-    if not node.is_up or not isinstance(node.jetstream, Seen):
-        return False
-    return node.jetstream.value.enabled and node.jetstream.value.meta is not None
-
-
-def _non_peers_by_meta_logs(cluster: Cluster) -> list[Node]:
-    """Return the nodes that should be peers of the meta group, but that most of its logs on disk do not list.
-
-    Only a log that names all its peers counts. A node to which some stream is assigned is left out.
-    """
-    logs = [log.value for _, log in running_meta_stores(cluster) if len(log.value.peers) == log.value.size]
-    non_peers = []
-    for node in filter(_should_be_meta_peer, cluster.nodes):
-        logs_without_node = sum(peer_id(node.peer_name) not in log.peers for log in logs)
-        is_missing_in_most = 2 * logs_without_node > len(logs)
-        if is_missing_in_most and not any(node.name in stream.assigned for stream in cluster.streams):
-            non_peers.append(node)
-    return non_peers
-
-
 def _should_be_meta_peer(node: Node) -> bool:
-    """Tell whether a node has JetStream, and has responded to a ping, which shows that it has routes."""
+    """Tell whether a node runs clustered JetStream. Without its own report, a response to a ping shows its routes."""
+    if isinstance(node.jetstream, Seen):
+        return node.is_up and node.jetstream.value.enabled and node.jetstream.value.meta is not None
     has_jetstream = isinstance(node.jetstream_enabled, Seen) and node.jetstream_enabled.value
     return has_jetstream and isinstance(node.ping, Seen)
 

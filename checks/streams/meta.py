@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from itertools import chain
 
 from msgspec.structs import replace
 from symphony_doctor.api import (
@@ -11,28 +11,35 @@ from symphony_doctor.api import (
     Finding,
     Gap,
     Inspect,
-    Iterable,
     Iterator,
-    JetStream,
     Kind,
-    MetaView,
+    MetaPeer,
     Missing,
+    Node,
+    Quorum,
     Reason,
     Remedy,
     Replica,
     RequestEffect,
-    Seen,
     Severity,
     Subject,
     check,
     has_gateways,
-    known,
-    name_of_peer,
     peer_id,
     plural,
     quorum_of,
 )
-from symphony_doctor.internal_api import DataPlacement, items_of, node_finding, require, timing
+from symphony_doctor.internal_api import (
+    DataPlacement,
+    gaps_of,
+    items_of,
+    leader_views,
+    node_finding,
+    peer_label,
+    possible_former_names,
+    require,
+    timing,
+)
 
 from ..common.causes import DIVIDED, ISOLATED, LESS_REDUNDANT, anywhere, on_same_node
 from ..common.clocks import gaps_during_elections, is_young
@@ -43,10 +50,12 @@ from ..common.wording import listing, verb
 from ..remedies.commands import CHECK_SERVERS, remove_peer, rescue
 from ..remedies.lost_machines import replace_machines
 from ..remedies.replacing import form_again, has_no_stream
+from ..remedies.settings import restore_setting
 
 _PING_BYTES = (1472, 1172)
 """Bytes in a ping that fills an Ethernet frame of 1,500 bytes, and in one that passes through any usual tunnel."""
 
+_ONLY_NODES = "the nodes of the cluster"
 _META_LEADER = Subject("cluster", "meta leader")
 _NO_LEADER_TITLE = "The meta group has no leader"
 _NO_LEADER_DETAIL = (
@@ -267,14 +276,6 @@ def _never_formed_finding(cluster: Cluster, evidence: tuple[EvidenceEntry, ...])
     )
 
 
-class _MetaReport(NamedTuple):
-    """The meta group as one node knows it, and where that was read."""
-
-    node: str
-    where: str
-    meta: MetaView
-
-
 @check(
     "JS007",
     name="meta-ghost-peer",
@@ -290,9 +291,9 @@ def meta_ghost_peer(cluster: Cluster) -> Iterator[Finding | Gap]:
     instead of 2. The replicas on that node are missing. Removing a node from the routes (specification, Removing a
     Node) does not remove the peer.
 
-    How it is seen: the meta leader lists an unreachable peer. Its name does not match any given directory, any server
-    that responds, or any address in the routes. Without the system account, the peers are those in the log of the meta
-    group on a running node. In a cluster with gateways, such a peer can belong to another cluster: see JS033.
+    How it is seen: the meta leader lists an unreachable peer. No nats.config and no server that responds has its
+    name, and no route leads to it. Without the system account, the peers are those in the store of a running node.
+    In a cluster with gateways, such a peer can belong to another cluster: see JS033.
 
     What else it could be: a node that is permanently down and was removed from all routes. Or a renamed node: its old
     name remains as a peer.
@@ -304,154 +305,106 @@ def meta_ghost_peer(cluster: Cluster) -> Iterator[Finding | Gap]:
     Verify: `nats server report jetstream` lists only the nodes of the cluster.
     """
     servers = yield from require(cluster, lambda node: node.jetstream)
-    names_by_node, name_gaps = known(cluster, lambda node: node.server_name)
-    yield from name_gaps
-    # the list of peers: from the meta leader, or from a disk if no server has answered JSZ
-    report = _report_of_meta_leader(servers, names_by_node) if servers else _report_from_disk(cluster)
-    # with gateways, an unknown peer can belong to another cluster
-    if report is None or has_gateways(cluster):
-        return
-    if _has_unidentified_node(report.meta, name_gaps):
-        return  # any peer that seems stale could be that node
-
-    server_names = [seen.value for seen in names_by_node.values()]
-    stale_peers = _stale_peers(cluster, report.meta, server_names)
-    if stale_peers:
-        yield from _stale_peer_findings(cluster, report, stale_peers, server_names, is_from_disk=not servers)
+    yield from gaps_of(cluster, Kind.SERVER_NAME)
+    quorum = quorum_of(cluster)
+    for peer in quorum.removed:
+        evidence = _unreachable_by_leader(cluster, peer) if servers else _listed_on_disk(cluster, quorum, peer)
+        if evidence is not None:
+            yield _stale_peer_finding(cluster, quorum, peer, evidence, is_from_disk=not servers)
 
 
-def _has_unidentified_node(meta: MetaView, name_gaps: Iterable[Gap]) -> bool:
-    """Tell whether a node whose server name is unknown cannot be matched with any peer of the meta group.
-
-    ``name_gaps`` name those nodes. A peer ID is the hash of a server name, so the node's own name is tried instead.
-    """
-    peer_ids = {_peer_id_of(peer) for peer in meta.replicas}
-    return any(peer_id(gap.node) not in peer_ids for gap in name_gaps if gap.node is not None)
-
-
-def _stale_peers(cluster: Cluster, meta: MetaView, server_names: list[str]) -> list[Replica]:
-    """Return the unreachable peers of the meta group that have neither a known server name nor the name of a node."""
-    ids_of_nodes = {peer_id(name) for name in server_names} | {peer_id(node.name) for node in cluster.nodes}
-    return [peer for peer in meta.replicas if _peer_id_of(peer) not in ids_of_nodes and _is_unreachable(peer)]
+def _unreachable_by_leader(cluster: Cluster, peer: MetaPeer) -> EvidenceEntry | None:
+    """Return the meta leader's report that it has no contact with a peer, or ``None``. No other server knows that."""
+    for view in leader_views(cluster):
+        for replica in view.replicas:
+            is_this_peer = peer.peer_id in {replica.peer, peer_id(replica.name)}
+            if is_this_peer and (state := _lost_contact(replica)):
+                leader = peer_label(cluster, peer_id(view.leader))
+                actual = f"{replica.label} ({peer.peer_id}): {state}"
+                return EvidenceEntry(leader, "JSZ, meta_cluster", _ONLY_NODES, actual)
+    return None
 
 
-def _label_of(peer: Replica, server_names: list[str]) -> str:
-    """Return the name of a peer. If only its ID, the hash of the name, is known, guess a name like ``server_names``."""
-    if peer.has_name:
-        return peer.label
-    return name_of_peer(_peer_id_of(peer), server_names) or peer.label
+def _lost_contact(replica: Replica) -> str:
+    """Describe how the leader has lost a peer; empty if it has not. ``active`` is 0 if it never had contact."""
+    if replica.offline:
+        return "offline"
+    if replica.current:
+        return ""
+    if replica.active == 0:
+        return "never connected"
+    return f"unreachable for {replica.active:.0f} s" if replica.active > timing.LOST_QUORUM else ""
 
 
-def _stale_peer_findings(
-    cluster: Cluster, report: _MetaReport, stale_peers: list[Replica], server_names: list[str], *, is_from_disk: bool
-) -> Iterator[Finding]:
-    """Yield a finding for each stale peer of the meta group, with the remedy that removes it where that is safe.
-
-    A stale peer belongs to no node any more. With ``is_from_disk``, the peers were read from a store and not reported
-    by a server. The removal is not offered while a nats.config is unread in that case, or while two servers share a
-    name.
-    """
-    read_routes: tuple[Remedy, ...] = ()
-    if is_from_disk:
-        # the routes of one node can lack a peer by mistake, so all of them must be read before a removal
-        read_routes = read_first(cluster, Kind.NATS_CONFIG, "whether their routes lead to this peer")
-    has_duplicate_name = len(set(server_names)) < len(server_names)
-    # a removal can give a leaderless stream in memory a second empty replica, and these two can elect each other
-    streams_at_risk = [loss.words for loss in DataPlacement(cluster).outvoted_streams()]
-    for peer in stale_peers:
-        label = _label_of(peer, server_names)
-        removal = remove_peer(label, _peer_id_of(peer), peer.label)
-        if streams_at_risk:
-            removal = replace(removal, costs=(*removal.costs, f"This can lose {listing(streams_at_risk)}"))
-        if read_routes:
-            remedies = read_routes
-        elif has_duplicate_name:
-            remedies = (CHECK_SERVERS,)  # one of the two servers with the same name may really be this peer
-        else:
-            # replacing a lost machine with `join --replace`, if that is possible, comes before the removal
-            remedies = (*replace_machines(cluster), removal)
-        yield _stale_peer_finding(cluster, report, peer, label, remedies)
+def _listed_on_disk(cluster: Cluster, quorum: Quorum, peer: MetaPeer) -> EvidenceEntry | None:
+    """Return the store of a running node that lists a peer. ``None`` while the quorum waits for nodes that are down."""
+    running = [node.name for node in cluster.nodes if node.is_up]
+    if len(running) < cluster.size and quorum.votes(running) < quorum.needed:
+        return None  # no peer can be removed now, and the finding on the quorum names this one
+    for name, meta in running_meta_stores(cluster):
+        if peer.peer_id in meta.value.peers:
+            return EvidenceEntry(name, meta.where, _ONLY_NODES, f"{peer.name} ({peer.peer_id}): not a node")
+    return None
 
 
 def _stale_peer_finding(
-    cluster: Cluster, report: _MetaReport, peer: Replica, label: str, remedies: tuple[Remedy, ...]
+    cluster: Cluster, quorum: Quorum, peer: MetaPeer, evidence: EvidenceEntry, *, is_from_disk: bool
 ) -> Finding:
     """Return the finding on one stale peer. It is an error if the quorum cannot afford the failure of another node."""
-    quorum = report.meta.size // 2 + 1
-    nodes_up = sum(not node.is_down for node in cluster.nodes)
-    has_no_spare_node = nodes_up <= quorum
-    title = f"Stale peer {label} still counts in the meta group"
-    detail = (
-        "Its node was removed, renamed or lost. "
-        f"With this peer, the quorum is {quorum} of {report.meta.size} peers, and {nodes_up} nodes are up."
-    )
+    nodes_up = quorum.votes(node.name for node in cluster.nodes if not node.is_down)
+    has_no_spare_node = nodes_up <= quorum.needed
+    renamed = next((node for node in cluster.nodes if peer.name in possible_former_names(node)), None)
+    title = f"Stale peer {peer.name} still counts in the meta group"
+    if renamed is None:
+        detail = "Its node was removed, renamed or lost."
+    else:
+        detail = f"Its node has the new name {renamed.peer_name}, which is another peer."
+    detail += f" With this peer, the quorum is {quorum.needed} of {quorum.size} peers, and {nodes_up} nodes are up."
     if has_no_spare_node:
         title += "; no other node may fail"
         detail += " If one more node fails, the quorum will be lost."
+    successor = renamed if renamed is not None and renamed.name in quorum.members else None
+    nodes = [peer_label(cluster, peer.peer_id)]
+    remedies = _stale_peer_remedies(cluster, peer, successor, is_from_disk=is_from_disk)
+    # a node that has not started under its new name still has its replicas. Newer servers refuse a name with a space
+    if renamed is not None and successor is None and renamed.is_down and " " not in peer.name:
+        nodes.append(renamed.name)
+        remedies = (restore_setting(renamed, "server_name", peer.name),)
     return node_finding(
         title=title,
         detail=detail,
         # the servers forget the name of the peer when they restart, but not its ID
-        subject=Subject("node", _peer_id_of(peer)),
-        nodes=(peer.label,),
-        evidence=EvidenceEntry(
-            report.node, f"{report.where}, meta_cluster", "the nodes of the cluster", _describe_peer(peer)
-        ),
+        subject=Subject("node", peer.peer_id),
+        nodes=nodes,
+        evidence=evidence,
         remedies=remedies,
         severity=Severity.ERROR if has_no_spare_node else None,
     )
 
 
-def _report_of_meta_leader(
-    servers: dict[str, Seen[JetStream]], server_names: dict[str, Seen[str]]
-) -> _MetaReport | None:
-    """Return the report of the node that leads the meta group, or ``None``. Only the leader knows its peers' state."""
-    for node, seen in sorted(servers.items()):
-        meta = seen.value.meta
-        if meta is None or not meta.leader:
-            continue
-        if node in server_names and meta.leader == server_names[node].value:
-            return _MetaReport(node, seen.where, meta)
-    return None
+def _stale_peer_remedies(
+    cluster: Cluster, peer: MetaPeer, successor: Node | None, *, is_from_disk: bool
+) -> tuple[Remedy, ...]:
+    """Return the removal of a stale peer where that is safe, after its replacement with `join` where that is possible.
 
-
-def _report_from_disk(cluster: Cluster) -> _MetaReport | None:
-    """Return the peers in the newest log of the meta group on any disk, for a cluster whose servers give no report.
-
-    The log does not show which peers are reachable, so all are marked as offline. Return ``None`` unless all nodes
-    are up, and a log was read that assigns streams.
+    ``successor`` is the node that had the name of the peer, and has joined the meta group under a new one.
     """
-    has_assignments = any(stream.assigned for stream in cluster.streams)
-    if not has_assignments or not all(node.is_up for node in cluster.nodes):
-        return None
-    logs_by_node = dict(running_meta_stores(cluster))
-    if not logs_by_node:
-        return None
-    newest_node = max(logs_by_node, key=lambda node: logs_by_node[node].value.index)
-    log = logs_by_node[newest_node]
-    peers = tuple(
-        Replica(f"(peerID: {peer})", current=False, offline=True, active=0, lag=0, peer=peer)
-        for peer in log.value.peers
-    )
-    return _MetaReport(newest_node, log.where, MetaView(leader="", size=log.value.size, replicas=peers))
-
-
-def _peer_id_of(replica: Replica) -> str:
-    return replica.peer or peer_id(replica.name)
-
-
-def _is_unreachable(replica: Replica) -> bool:
-    """Tell whether the leader has no contact with a peer. ``active`` is 0 if it had none since its own start."""
-    lacks_recent_contact = replica.active > timing.LOST_QUORUM or replica.active == 0
-    return replica.offline or (not replica.current and lacks_recent_contact)
-
-
-def _describe_peer(replica: Replica) -> str:
-    """Return the name and the ID of an unreachable peer, with the state that its leader reports."""
-    if replica.offline:
-        state = "offline"
-    elif replica.active == 0:
-        state = "never connected"
-    else:
-        state = f"unreachable for {replica.active:.0f} s"
-    return f"{replica.label} ({_peer_id_of(replica)}): {state}"
+    # the routes of one node can lack a peer by mistake, so all of them must be read before a removal
+    read_routes = read_first(cluster, Kind.NATS_CONFIG, "whether their routes lead to this peer")
+    if is_from_disk and read_routes:
+        return read_routes
+    if len({node.peer_name for node in cluster.nodes}) < cluster.size:
+        return (CHECK_SERVERS,)  # one of the two servers with the same name may really be this peer
+    # a server that has restarted no longer knows the name of the peer
+    replicas = chain.from_iterable(view.replicas for view in leader_views(cluster))
+    is_name_reported = any(replica.name == peer.name for replica in replicas)
+    removal = remove_peer(peer.name, peer.peer_id, peer.name if is_name_reported else peer.peer_id)
+    # a removal can give a leaderless stream in memory a second empty replica, and these two can elect each other
+    if streams_at_risk := [loss.words for loss in DataPlacement(cluster).outvoted_streams()]:
+        removal = replace(removal, costs=(*removal.costs, f"This can lose {listing(streams_at_risk)}"))
+    replacements = replace_machines(cluster)
+    if successor is not None and len(quorum_of(cluster).removed) == 1:
+        # no machine is lost, and the label of the node can be the former name
+        title = f"Remove peer {peer.name}, and give its replicas to {successor.peer_name}"
+        replacements = tuple(replace(remedy, title=title, condition="the new name stays") for remedy in replacements)
+    return (*replacements, removal)

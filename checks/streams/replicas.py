@@ -35,6 +35,7 @@ from symphony_doctor.internal_api import (
     is_new,
     node_finding,
     node_of,
+    peer_label,
     read_at,
     rebuild,
     reported_at,
@@ -162,6 +163,7 @@ class _FaultFinder:
         self._reported_accounts = {name: reported_accounts(jetstream) for name, jetstream in servers.items()}
         self._earlier_states = states_before(cluster)
         self._seconds_between_samples = seconds_between(cluster)
+        self._label_of = cache(partial(peer_label, cluster))
         self._listed_streams: dict[str, set[tuple[str, str]]] = {}
 
     def faults_of(self, stream: Stream, state: StreamState) -> dict[str, _Fault]:
@@ -183,7 +185,7 @@ class _FaultFinder:
             if node is not None and self._is_missing_on(node, stream):
                 fault = _Fault("assigned but missing on the server", absent=True)
             if fault is not None:
-                name = node.name if node is not None else replica.label
+                name = node.name if node is not None else self._label_of(replica.peer or peer_id(replica.name))
                 faults[name] = replace(fault, is_starting=self._has_just_started(node))
         return faults
 

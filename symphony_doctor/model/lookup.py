@@ -8,7 +8,7 @@ from typing import TypeVar
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.evidence import Evidence, Seen
 from symphony_doctor.model.jetstream import Consumer, MetaView, Stream, StreamState
-from symphony_doctor.model.log import INDEX_REBUILT, Log, LogKind, RepeatedLine
+from symphony_doctor.model.log import INDEX_REBUILT, FatalReason, Log, LogKind, RepeatedLine
 from symphony_doctor.model.server import Route
 
 K = TypeVar("K")
@@ -160,6 +160,18 @@ def streams_with_rebuilt_index(logs: Evidence[tuple[Log, ...]]) -> frozenset[str
             if is_rebuild and event.peer:
                 names.add(event.peer)  # for this event, it is the name of the stream
     return frozenset(names)
+
+
+def ends_abruptly(logs: Evidence[tuple[Log, ...]]) -> bool:
+    """Tell whether the log of a server that does not run lacks a shutdown and a known reason for its end.
+
+    A panic and a lack of memory are not such reasons, because damaged data can cause both.
+    """
+    for log in items_of(logs):
+        has_reason = log.fatal is not None and log.fatal.reason not in {FatalReason.OTHER, FatalReason.MEMORY}
+        if log.stopped or has_reason:
+            return False
+    return bool(items_of(logs))
 
 
 def describe_consumer_count(cluster: Cluster, stream: Stream) -> str:

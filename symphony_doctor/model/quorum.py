@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator
 from typing import NamedTuple
 
 from msgspec import Struct
@@ -12,8 +12,9 @@ from symphony_doctor.model import timing
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.jetstream import MetaPeer, MetaView, Replica
-from symphony_doctor.model.lookup import leader_views, meta_view
-from symphony_doctor.model.raft import name_of_peer, peer_id
+from symphony_doctor.model.lookup import leader_views, meta_view, node_of
+from symphony_doctor.model.peers import server_name_of
+from symphony_doctor.model.raft import peer_id
 
 
 class Quorum(Struct, frozen=True):
@@ -57,10 +58,10 @@ def quorum_of(cluster: Cluster) -> Quorum:
     """
     reports = list(_meta_reports(cluster))
     if not reports:
-        return Quorum(_stored_size(cluster) or cluster.size, _node_names(cluster))
+        return _quorum_from_disks(cluster)
     # prefer a report with a leader, then that of the larger group, then that with more listed peers
     best_report = max(reports, key=_reliability)
-    quorum = _quorum_from_report(cluster, best_report)
+    quorum = _quorum_of_peers(cluster, best_report.view.size, _reported_peers(best_report))
     # ``size`` counts all peers, and ``members`` are only those that are nodes of this cluster
     has_further_peers = quorum.size > len(quorum.members)
     if not has_further_peers or not has_gateways(cluster):
@@ -83,11 +84,22 @@ def _reliability(report: _MetaReport) -> tuple[bool, int, int]:
     return bool(report.view.leader), report.view.size, len(report.view.replicas)
 
 
-def _stored_size(cluster: Cluster) -> int:
-    """Return the size of the meta group in the newest state on any disk; 0 if none was read."""
-    stores = [node.store.value for node in cluster.nodes if isinstance(node.store, Seen)]
-    states = [store.meta.value for store in stores if isinstance(store.meta, Seen)]
-    return max(states, key=lambda state: state.index).size if states else 0
+def _quorum_from_disks(cluster: Cluster) -> Quorum:
+    """Return the quorum by the newest state of the meta group on any disk; that of the nodes if none was read."""
+    metas = {node.name: node.store.value.meta for node in cluster.nodes if isinstance(node.store, Seen)}
+    states = {name: meta.value for name, meta in metas.items() if isinstance(meta, Seen)}
+    if not states:
+        return Quorum(cluster.size, _node_names(cluster))
+    # of equal states, prefer that of a running server
+    name = max(states, key=lambda name: (states[name].index, node_of(cluster, name).is_up))
+    newest = states[name]
+    node = node_of(cluster, name)
+    # only a server that runs in the cluster keeps its list of peers up to date
+    is_current = node.is_up and isinstance(node.cluster_name, Seen) and not newest.is_new
+    # a disk does not show which peers are behind a gateway
+    if not is_current or has_gateways(cluster):
+        return Quorum(newest.size or cluster.size, _node_names(cluster))
+    return _quorum_of_peers(cluster, newest.size, newest.peers)
 
 
 def _node_names(cluster: Cluster) -> frozenset[str]:
@@ -120,21 +132,20 @@ def _with_remote_peers(cluster: Cluster, quorum: Quorum, view: MetaView, *, is_l
         active_ids = _active_peer_ids(view, is_leader=is_leader)
     else:
         # older followers list the peers only in RAFTZ, without their state: a leader shows that enough are up
-        labels_by_id = _peers_in_raftz(cluster)
-        remote_peers = tuple(_peers_without_node(cluster, labels_by_id))
-        active_ids = frozenset(labels_by_id) if view.leader else frozenset()
+        peers = _peers_in_raftz(cluster)
+        remote_peers = _peers_without_node(cluster, peers)
+        active_ids = peers if view.leader else frozenset()
     active_peers = tuple(peer for peer in remote_peers if peer.peer_id in active_ids)
     return replace(quorum, removed=(), remote=remote_peers, remote_up=active_peers, is_confirmed=is_leader)
 
 
-def _peers_in_raftz(cluster: Cluster) -> dict[str, str]:
-    """Return by id the name of each peer that any server lists in RAFTZ; its id if the name is unknown."""
-    labels_by_id = {}
+def _peers_in_raftz(cluster: Cluster) -> frozenset[str]:
+    """Return the ids of the peers that any server lists in RAFTZ."""
+    peers: set[str] = set()
     for node in cluster.nodes:
         if isinstance(node.meta_group, Seen):
-            for peer in node.meta_group.value.peers:
-                labels_by_id[peer.peer_id] = peer.name or peer.peer_id
-    return labels_by_id
+            peers.update(peer.peer_id for peer in node.meta_group.value.peers)
+    return frozenset(peers)
 
 
 def _active_peer_ids(view: MetaView, *, is_leader: bool) -> frozenset[str]:
@@ -174,52 +185,42 @@ def _is_misnamed(cluster: Cluster, node: Node) -> bool:
     return any(other.peer_name == node.peer_name for other in cluster.nodes if other is not node)
 
 
-def _quorum_from_report(cluster: Cluster, report: _MetaReport) -> Quorum:
-    """Match the peers of the meta group that one server reports to the nodes. Peers without a node count as removed.
+def _quorum_of_peers(cluster: Cluster, size: int, peers: Collection[str]) -> Quorum:
+    """Match the ids of the ``peers`` of a meta group to the nodes. Peers without a node count as removed.
 
     If the peers cannot be matched with certainty, every node counts as a member, and no peer as removed.
     """
-    size = report.view.size
-    labels_by_id = _reported_peers(report)
-    lists_all_peers = len(labels_by_id) >= size
-    # a peer ID is a hash of the server name, so a node whose server name is unknown may be any of the peers
-    knows_all_names = all(isinstance(node.server_name, Seen) for node in cluster.nodes)
-    if not lists_all_peers or not knows_all_names:
+    # a node whose server name is unknown may be any of the peers, unless it is named after one
+    are_all_identified = all(
+        isinstance(node.server_name, Seen) or peer_id(node.name) in peers for node in cluster.nodes
+    )
+    if len(peers) < size or not are_all_identified:
         return Quorum(size, members=_node_names(cluster))
     node_names = _node_names_by_peer_id(cluster)
-    members = frozenset(node_names[peer] for peer in labels_by_id if peer in node_names)
-    return Quorum(size, members, removed=tuple(_peers_without_node(cluster, labels_by_id)))
+    members = frozenset(node_names[peer] for peer in peers if peer in node_names)
+    return Quorum(size, members, removed=_peers_without_node(cluster, peers))
 
 
-def _reported_peers(report: _MetaReport) -> dict[str, str]:
-    """Return a label for each peer in a report of the meta group, by peer ID. The label is its name, or else its ID.
+def _reported_peers(report: _MetaReport) -> set[str]:
+    """Return the ids of the peers in a report of the meta group.
 
     The report names the leader separately from the other peers. A follower omits itself (jetstream_cluster.go,
     clusterInfo), so the reporting server is added if exactly one peer is missing.
     """
     view = report.view
-    labels_by_id = {_id_of(peer): peer.label for peer in view.replicas}
+    peers = set(map(_id_of, view.replicas))
     if view.leader:
-        labels_by_id[peer_id(view.leader)] = view.leader
-    if len(labels_by_id) == view.size - 1:
-        labels_by_id.setdefault(peer_id(report.node.peer_name), report.node.name)
-    return labels_by_id
+        peers.add(peer_id(view.leader))
+    if len(peers) == view.size - 1:
+        peers.add(peer_id(report.node.peer_name))
+    return peers
 
 
-def _peers_without_node(cluster: Cluster, labels_by_id: Mapping[str, str]) -> Iterator[MetaPeer]:
-    """Yield the peers that are not nodes, sorted by their labels. A label is a server name, or else the peer id.
-
-    An unknown name is guessed from the names of the nodes, if possible.
-    """
+def _peers_without_node(cluster: Cluster, peers: Iterable[str]) -> tuple[MetaPeer, ...]:
+    """Return those of some peer ids that are not nodes, sorted by name. The id stands for a name that is unknown."""
     node_names = _node_names_by_peer_id(cluster)
-    server_names = [node.server_name.value for node in cluster.nodes if isinstance(node.server_name, Seen)]
-    for peer in sorted(labels_by_id, key=labels_by_id.__getitem__):
-        if peer in node_names:
-            continue
-        label = labels_by_id[peer]
-        if label == peer:
-            label = name_of_peer(peer, server_names) or label
-        yield MetaPeer(peer, label)
+    strangers = (MetaPeer(peer, server_name_of(cluster, peer) or peer) for peer in peers if peer not in node_names)
+    return tuple(sorted(strangers, key=lambda peer: peer.name))
 
 
 def _id_of(peer: Replica) -> str:

@@ -11,10 +11,11 @@ from msgspec.structs import astuple
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.evidence import Missing, Seen
 from symphony_doctor.model.jetstream import Assignment, MetaStore, Stream, StreamState
-from symphony_doctor.model.lookup import is_healthy, items_of, meta_leader, meta_view, reported_streams
+from symphony_doctor.model.lookup import is_healthy, items_of, meta_leader, reported_streams
 from symphony_doctor.model.names import is_account_key
+from symphony_doctor.model.peers import server_name_of
 from symphony_doctor.model.quorum import quorum_of
-from symphony_doctor.model.raft import name_of_peer, peer_id
+from symphony_doctor.model.raft import peer_id
 from symphony_doctor.safety.data_identity import DataIdentity
 from symphony_doctor.safety.next_start import has_unusable_system_account
 from symphony_doctor.safety.node_store import (
@@ -129,15 +130,7 @@ class Assignments:
 
     def peer_name(self, peer: str) -> str:
         """Return the server name of a peer id, from the meta group or guessed from other names; else the id."""
-        for node in self._cluster.nodes:
-            view = meta_view(node)
-            if view is None:
-                continue
-            for replica in view.replicas:
-                if replica.has_name and peer in {replica.peer, peer_id(replica.name)}:
-                    return replica.name
-        guessed_name = name_of_peer(peer, [node.peer_name for node in self._cluster.nodes])
-        return guessed_name or peer
+        return server_name_of(self._cluster, peer) or peer
 
     def peer(self, name: str) -> str:
         """Return the Raft peer id for a node's name, or for the server name of a peer in a stored meta group state.

@@ -5,7 +5,7 @@ from __future__ import annotations
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.evidence import EvidenceState, Missing, Reason, Seen
 from symphony_doctor.model.lookup import items_of
-from symphony_doctor.model.raft import name_of_peer, peer_id
+from symphony_doctor.model.raft import peer_id
 from symphony_doctor.safety.node_store import meta_store, stream_directories
 from symphony_doctor.safety.store_damage import META_GROUP
 
@@ -103,20 +103,6 @@ def is_needed_for_replacement(cluster: Cluster, node: Node) -> bool:
 
 def _is_any_host_unreachable(cluster: Cluster) -> bool:
     return any(is_host_unreachable(cluster, node) for node in cluster.nodes)
-
-
-def name_of(cluster: Cluster, peer: str) -> str:
-    """Return the server name of a peer id; empty if it is unknown."""
-    names = [node.peer_name for node in cluster.nodes]
-    for stream in cluster.streams:
-        if stream.state is not None:
-            names.extend(replica.name for replica in stream.state.replicas if replica.has_name)
-    unique_names = dict.fromkeys(names)
-    for name in unique_names:
-        if name and peer_id(name) == peer:
-            return name
-    guessed_name = name_of_peer(peer, unique_names)
-    return guessed_name or ""
 
 
 def is_host_unreachable(cluster: Cluster, node: Node) -> bool:

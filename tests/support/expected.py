@@ -37,11 +37,6 @@ def both_called_node1(urls: Sequence[str]) -> tuple[str, ...]:
     return ("node1", f"node1 at {later}")
 
 
-def forgotten(broken: MadeFault) -> tuple[str, ...]:
-    """After the servers have restarted they know a removed one by its id alone."""
-    return (peer_id(broken.nodes[0]),)
-
-
 EXPECTED = {
     "wizard-per-node": Expected("ID004", "critical", lambda _: "identity", ("both", "files")),
     "config-drift": Expected("CF008", "error", lambda broken: f"symphony.config/{broken.key}", ("both", "files")),
@@ -86,9 +81,7 @@ EXPECTED = {
     "advertise-copied": Expected("CF012", "warning", lambda broken: f"nats.config/{broken.key}"),
     "orphan-data": Expected("AC005", "warning", lambda broken: broken.account, FILES),
     "reloaded": Expected("AC006", "warning", lambda broken: broken.nodes[0], ("both", "nats")),
-    "ghost-peer": Expected(
-        "JS007", "error", lambda broken: peer_id(broken.nodes[0]), ("both", "nats"), nodes=forgotten, size=4
-    ),
+    "ghost-peer": Expected("JS007", "error", lambda broken: peer_id(broken.nodes[0]), ("both", "nats"), size=4),
     "stalled-mirror": Expected("JS008", "warning", lambda broken: broken.stream, ("both", "nats")),
     "bucket-nearly-full": Expected("JS009", "warning", lambda broken: broken.stream, ("both", "nats")),
     "reserved-memory": Expected(

@@ -14,10 +14,11 @@ from symphony_doctor.common.errors import UsageError
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Operation, doctor_command
 from symphony_doctor.model.mirroring import is_system_view
+from symphony_doctor.model.peers import server_name_of
 from symphony_doctor.model.raft import peer_id
 from symphony_doctor.model.server import Greeting
 from symphony_doctor.model.words import join_names
-from symphony_doctor.safety.lost_machines import name_of, stored_peers, voters
+from symphony_doctor.safety.lost_machines import stored_peers, voters
 from symphony_doctor.safety.node_store import held_streams
 from symphony_doctor.safety.only_copies import LostContent, OnlyCopy, lost_with
 from symphony_doctor.safety.prediction import PossibleLoss, Prediction
@@ -113,7 +114,7 @@ def _require_peers(cluster: Cluster, down_names: Sequence[str], running: Collect
     may_be_removed_already = not down_peers and len(running) % 2 == 0
     for name in down_names:
         if peer_id(name) not in down_peers and not may_be_removed_already:
-            names = sorted(name_of(cluster, peer) or f"the peer with the ID {peer}" for peer in down_peers)
+            names = sorted(server_name_of(cluster, peer) or f"the peer with the ID {peer}" for peer in down_peers)
             reason = f"it is not a peer. Down: {join_names(names)}" if down_peers else "no node of the cluster is down"
             raise UsageError(f"cannot replace {name}: {reason}")
 
@@ -233,7 +234,7 @@ def require_quorum_nodes(
     theirs.
     """
     other_peers = stored_peers(cluster) - {peer_id(primary)}
-    name_by_peer = {peer: name_of(cluster, peer) for peer in other_peers}
+    name_by_peer = {peer: server_name_of(cluster, peer) for peer in other_peers}
     running = {node.peer_name for node in voters(cluster) if peer_id(node.peer_name) in other_peers}
     if intact := sorted(running.difference(torn)):
         raise UsageError(

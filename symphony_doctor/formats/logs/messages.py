@@ -534,7 +534,8 @@ MESSAGES: Final = (
     MessageRule(LineKind.WEBSOCKET_PORT, ("Listening for websocket clients on ",), _LISTENING),
     MessageRule(LineKind.ROUTE_PORT, ("Listening for route connections on ",), _LISTENING),
     MessageRule(LineKind.RESOLVER, ("Managing all jwt in exclusive directory ",), r' directory ([^"\\]{1,4096})'),
-    MessageRule(LineKind.NAMED, ("Name:   ",), r"(?:^|\s)Name: {3,}(\S{1,255})"),
+    # before 2.11 a name can have several words. A logger may add fields such as key=value after it
+    MessageRule(LineKind.NAMED, ("Name:   ",), r"(?:^|\s)Name: {3,}(\S{1,255}(?: [\w.-]{1,64}(?!\S)){0,8})"),
     MessageRule(LogKind.UNSUPPORTED, ("Detected unsupported stream",), f"Detected unsupported stream {_STREAM}"),
     MessageRule(_failed_store, ("ermission denied", "ead-only file system", "nput/output error",
                                 "operation not permitted",

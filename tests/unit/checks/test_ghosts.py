@@ -5,11 +5,13 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.api import Missing, Reason, Replica, Risk, Seen, peer_id
+from symphony_doctor.api import Cluster, Missing, Reason, Replica, Risk, Seen, peer_id
+from symphony_doctor.changes.repairs.actions.meta import remove_peer
 from symphony_doctor.model.report import CheckStatus
 from symphony_doctor.testing import changed, healthy, judge
 
 from .links import GHOST, with_peers
+from .node_data import down
 
 NAMELESS = Replica(
     "Server name unknown at this time (peerID: Oyyg2pT3)",
@@ -37,7 +39,7 @@ def test_js007_absent(nodes: int) -> None:
 def test_js007_names_the_ghost_and_the_command(ghost: Replica) -> None:
     (finding,) = judge("JS007", with_peers(healthy(), ghost)).findings
     (remedy,) = finding.remedies
-    assert finding.nodes == (ghost.label,)
+    assert finding.nodes == ("node4",)
     assert remedy.lines == (f"nats server cluster peer-remove {ghost.label} -f",)
     assert (remedy.risk, remedy.action) == (Risk.DESTRUCTIVE, "meta.remove-peer")
 
@@ -114,3 +116,38 @@ def test_js007_near_miss_a_peer_that_is_behind_or_was_just_heard(current: bool, 
     """One that is behind but was heard within ten seconds, and one that is current whatever else is told."""
     heard = replace(GHOST, current=current, offline=False, active=active)
     assert judge("JS007", with_peers(healthy(), heard)).result.status is CheckStatus.PASSED
+
+
+def labelled(cluster: Cluster, name: str, label: str) -> Cluster:
+    """Give a node another name than that of its server, as an inventory does."""
+    return replace(
+        cluster, nodes=tuple(replace(node, name=label) if node.name == name else node for node in cluster.nodes)
+    )
+
+
+def test_js007_fault_a_node_has_the_name_of_the_stale_peer_as_its_label() -> None:
+    """The finding is not about that node, and the removal of the peer is not refused for its sake."""
+    cluster = labelled(with_peers(healthy(), GHOST), "node3", "node4")
+    (finding,) = judge("JS007", cluster).findings
+    assert finding.title.startswith("Stale peer node4 ")
+    assert finding.detail.startswith("Its node has the new name node3")
+    assert finding.nodes == (peer_id("node4"),)
+    (step,) = remove_peer.plan(dict(finding.remedies[-1].parameters), cluster)
+    assert step.targets == (peer_id("node4"),)
+
+
+def test_js007_near_miss_labels_differ_from_the_server_names() -> None:
+    """An inventory calls a node otherwise than its server."""
+    assert judge("JS007", labelled(healthy(), "node3", "third")).findings == ()
+
+
+def test_a_node_that_was_renamed_while_it_is_stopped_gets_its_name_back() -> None:
+    cluster = healthy()
+    view = cluster.node("node1").jetstream.get().meta
+    replicas = tuple(
+        replace(each, current=False, offline=True) if each.name == "node3" else each for each in view.replicas
+    )
+    jetstream = replace(cluster.node("node1").jetstream.get(), meta=replace(view, replicas=replicas))
+    cluster = down(changed(cluster, "node1", jetstream=Seen(jetstream, "JSZ")), "node3")
+    (finding,) = judge("JS007", changed(cluster, "node3", server_name=Seen("other", "nats.config"))).findings
+    assert [remedy.title.partition(" in ")[0] for remedy in finding.remedies] == ["Set server_name back to node3"]

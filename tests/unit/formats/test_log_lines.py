@@ -148,6 +148,8 @@ def test_a_line_is_cut() -> None:
     [
         ("Starting nats-server", Statement(LineKind.STARTED)),
         ("  Name:     node1", Statement(LineKind.NAMED, "node1")),
+        ("  Name:     Symphony 3", Statement(LineKind.NAMED, "Symphony 3")),
+        ("  Name:     node1 component=nats", Statement(LineKind.NAMED, "node1")),
         ("Initiating Shutdown...", Statement(LineKind.STOPPED)),
         ("Server Exiting..", Statement(LineKind.STOPPED)),
         ("JetStream cluster no metadata leader", Statement(LineKind.LEADERLESS)),

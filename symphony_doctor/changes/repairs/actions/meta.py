@@ -124,7 +124,7 @@ def removal_step(name: str, peer_id: str, system: str, size: int) -> ActionStep:
 def _why_not_stale(cluster: Cluster, name: str) -> str | None:
     """Return the reason why a name belongs to a live server or a node; ``None`` if it belongs to neither."""
     for node in cluster.nodes:
-        if name == node.name or name == _server_name(cluster, node.name):
+        if name == node.peer_name:
             return f"{name} is a node of this cluster. Never remove a peer that is a node"
         routes = node.routes.value if isinstance(node.routes, Seen) else ()
         if any(route.remote_name == name for route in routes):
