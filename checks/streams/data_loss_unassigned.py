@@ -43,6 +43,7 @@ from symphony_doctor.internal_api import (
     meta_leader,
     node_finding,
     node_of,
+    reported_streams,
     require,
     stored_replicated_streams,
 )
@@ -470,8 +471,8 @@ def runs_alone(cluster: Cluster) -> Iterator[Finding | Gap]:
     still on its disk. Streams that clients create now are unknown to the meta group. The server deletes them within 30
     seconds after it has joined the cluster again.
 
-    How it is seen: the server reports no meta group, and its store has streams with several replicas that it does not
-    list.
+    How it is seen: the server reports no meta group, or its greeting names no cluster. Its store has streams with
+    several replicas that it does not list.
 
     What else it could be: a cluster was reduced to one node before all streams were scaled to 1 replica. The repair is
     the same: start the cluster again, and scale them.
@@ -483,15 +484,11 @@ def runs_alone(cluster: Cluster) -> Iterator[Finding | Gap]:
     """
     yield from gaps_of(cluster, Kind.JETSTREAM, Kind.STREAM_DIRECTORIES)
     for node in cluster.nodes:
-        jetstream = node.jetstream
         directories = node.stream_directories
-        if isinstance(jetstream, Missing) or isinstance(directories, Missing) or jetstream.lacking is not None:
-            continue  # the comparison needs the server's complete report and the directories
-        is_standalone = jetstream.value.enabled and jetstream.value.meta is None
         # once nats.config has its cluster block again, DL001 reports the streams that the restart endangers
-        if not is_standalone or will_be_clustered(node, cluster):
+        if isinstance(directories, Missing) or not _runs_standalone(node) or will_be_clustered(node, cluster):
             continue
-        served = {StreamKey(state.account, state.config.name) for state in jetstream.value.streams}
+        served = {StreamKey(state.account, state.config.name) for state in reported_streams(node)}
         unserved = tuple(sorted(stored_replicated_streams((node,)).keys() - served))
         if unserved:
             yield node_finding(
@@ -504,3 +501,11 @@ def runs_alone(cluster: Cluster) -> Iterator[Finding | Gap]:
                 remedies=rejoin(node),
                 claims=(claim_on(ClaimKind.WRITE_FAILS, unserved, (node.name,)),),
             )
+
+
+def _runs_standalone(node: Node) -> bool:
+    """Tell whether a server runs JetStream without a cluster, by its complete report or else by its greeting."""
+    if isinstance(node.jetstream, Seen):
+        jetstream = node.jetstream.value
+        return node.jetstream.lacking is None and jetstream.enabled and jetstream.meta is None
+    return isinstance(node.greeting, Seen) and node.greeting.value.jetstream and not node.greeting.value.cluster

@@ -8,6 +8,7 @@ from collections.abc import Iterable, Mapping
 from msgspec import Struct
 from msgspec.structs import replace
 from symphony_doctor.api import (
+    SYSTEM_BUCKETS,
     Cluster,
     EvidenceEntry,
     Finding,
@@ -15,6 +16,7 @@ from symphony_doctor.api import (
     Iterator,
     Kind,
     Node,
+    Prediction,
     Remedy,
     RequestEffect,
     Risk,
@@ -73,7 +75,7 @@ def mirror_unhealthy(
     How it is seen: the stream's leader reports (JSZ) an error, a lag above most_lag messages, or no contact with the
     origin for most_silent_seconds. If there was never any contact, the stream, its leader, its server and the routes
     must be older than young_seconds. Messages that are older than the origin show that the origin was deleted and
-    created again.
+    created again. Without the system account, the log of the meta group shows a mirror whose origin does not exist.
 
     What else it could be: a new mirror, or a recent restart of its server or origin. A mirror needs up to 40 s to
     reconnect. With --samples 2, a mirror that is catching up is info.
@@ -89,6 +91,7 @@ def mirror_unhealthy(
     nodes_by_server = by_server_name(cluster)
     finder = _FaultFinder(cluster, servers, most_lag, most_silent_seconds, young_seconds)
     accounts_by_stream = _accounts_by_stream_name(cluster)
+    yield from _missing_origins_in_meta_log(cluster)
     links = OriginLinks(cluster)
     newest_creation = _newest_creation_by_name(links)
 
@@ -106,6 +109,23 @@ def mirror_unhealthy(
         elif faults := finder.faults_by_origin(stream, state, leader):
             are_origins_gone = _are_faulty_origins_gone(stream, faults, accounts_by_stream)
             yield _out_of_sync_finding(cluster, links, stream, leader.name, faults, are_origins_gone=are_origins_gone)
+
+
+def _missing_origins_in_meta_log(cluster: Cluster) -> Iterator[Finding]:
+    """Yield a finding for each mirror that no server has reported, and whose origin the meta group does not know.
+
+    Symphony decides when to create the origins of its users' mirrors, and JS005 reports those that are missing.
+    """
+    mirrors = [stream for stream in cluster.streams if stream.assigned and stream.config.mirror is not None]
+    candidates = [mirror for mirror in mirrors if mirror.config.mirror not in SYSTEM_BUCKETS]
+    if not candidates:
+        return
+    assigned = by_key((key.name, key.account) for key in Prediction(cluster).assignments or ())
+    accounts_by_stream = {name: frozenset(accounts) for name, accounts in assigned.items()}
+    for mirror in candidates:
+        origin = mirror.config.mirror or ""
+        if _are_origins_gone(mirror, (origin,), accounts_by_stream):
+            yield _missing_origin_finding(cluster, mirror, min(mirror.assigned), origin)
 
 
 class _FaultFinder:
@@ -230,6 +250,7 @@ def _missing_origin_finding(cluster: Cluster, mirror: Stream, node: str, origin:
         (show("stream", "info", name=mirror.name),),
         preconditions=(login(cluster, mirror.account),),
     )
+    source = "JSZ" if mirror.state else "log of the meta group"
     remedies = [create_origin, *_restore_origin(cluster, mirror, origin)]
     # a mirror with messages is their last copy, so only an empty one may be deleted
     if mirror.state and not mirror.state.messages:
@@ -238,7 +259,7 @@ def _missing_origin_finding(cluster: Cluster, mirror: Stream, node: str, origin:
         title=f"{mirror.name} of {account} mirrors {origin}, which does not exist",
         detail="It receives no new messages.",
         subject=subject_of(mirror),
-        evidence=EvidenceEntry(node, "JSZ", f"a stream {origin}", "no server lists it"),
+        evidence=EvidenceEntry(node, source, f"a stream {origin}", "no server lists it"),
         remedies=remedies,
         decision=f"Decide whether to restore {origin} or to delete its mirror",
         is_independent=True,

@@ -11,6 +11,7 @@ from collections.abc import Iterable
 import pytest
 from msgspec.structs import replace
 
+from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.steps import Edit, Move
 from symphony_doctor.sources.bundle import read_bundle
 from symphony_doctor.sources.observation import Snapshot
@@ -87,6 +88,21 @@ def test_real_and_usual_views(recorded: Recording) -> None:
     full = snapshots.pop(FULLEST[recorded.folder.parent.name])
     usual = views(full, only_usual=True) if recorded.folder.parent.name == "hosts" else ()
     assert_weaker(recorded, full, [*snapshots.items(), *usual])
+
+
+@pytest.mark.parametrize(
+    ("folder", "bundle", "code"),
+    [
+        ("hosts/ghost-peer", "system-account-ssh", "JS007"),
+        ("checks/js007_fault_goes_with_the_command_that_is_given", "JS007-found", "JS007"),
+        ("checks/dl007_fault_a_node_runs_alone", "DL007-found", "DL007"),
+        ("lab/stalled-mirror", "both", "JS008"),
+    ],
+)
+def test_the_disks_show_the_same_root_cause_without_the_system_account(folder: str, bundle: str, code: str) -> None:
+    with_seed = dict(views(snapshot(recording(folder), bundle), only_usual=True))["seed"]
+    findings = Diagnosis.of(with_seed).findings
+    assert [each.code for each in findings if each.cause is None and each.severity > Severity.INFO] == [code]
 
 
 def test_the_comparison_finds_each_difference() -> None:
