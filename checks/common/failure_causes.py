@@ -1,9 +1,9 @@
-"""Whether the cause of a failure in a log is still there. If it is gone, only a start or a restart is left."""
+"""Why a server has failed, by its log and its store. If the cause is gone, only a start or a restart is left."""
 
 from __future__ import annotations
 
 from symphony_doctor.api import Disk, FatalLine, FatalReason, LogKind, Missing, Node, Seen
-from symphony_doctor.internal_api import QUOTA, failed_path, hangs, items_of
+from symphony_doctor.internal_api import QUOTA, ends_abruptly, failed_path, hangs, items_of
 
 from .ongoing_complaints import events_of
 
@@ -13,11 +13,54 @@ NEARLY_FULL = 90.0
 _ENOUGH_BYTES = 2**30
 _ENOUGH_FILES = 10_000
 
+_MIN_BYTES_TO_START = 2**20
+_MIN_FILES_TO_START = 10
+"""With less room, a disk counts as full: a server writes files for each Raft group when it starts."""
+
 
 def fatal_line(node: Node) -> FatalLine | None:
     """Return the fatal line that the log of a node ends with, unless the node shows that it is about the past."""
     last = _last_fatal_line(node)
     return None if last is None or _is_outdated(node, last) else last
+
+
+def start_obstacle(node: Node) -> FatalLine | None:
+    """Return what must be repaired before a node can start: the fatal line of its log, or else its store's disk.
+
+    A server cannot log why it ends if its log is on the same disk. The state of the disk also outranks a line without
+    a known reason, such as a panic.
+    """
+    line = fatal_line(node)
+    if line is not None and line.reason is not FatalReason.OTHER:
+        return line
+    return unwritable_store(node) or line
+
+
+def unwritable_store(node: Node) -> FatalLine | None:
+    """Return the reason why a stopped server could not write its store, in place of the line that it has not logged."""
+    if not _has_ended(node) or not isinstance(node.store, Seen):
+        return None
+    store = node.store.value
+    disk = store.disk
+    if disk is None:
+        return None
+    # a copy of the directory is often read-only, as in a snapshot
+    if disk.is_read_only and _is_on_its_host(node):
+        return FatalLine(FatalReason.READ_ONLY, "is read-only", store.path, None)
+    if disk.size and disk.free < _MIN_BYTES_TO_START:
+        return FatalLine(FatalReason.DISK, "is full", store.path, None)
+    if disk.files and disk.free_files < _MIN_FILES_TO_START:
+        return FatalLine(FatalReason.DISK, "has run out of inodes", store.path, None)
+    return None
+
+
+def has_crashed(node: Node) -> bool:
+    """Tell whether the server of a node has ended without a shutdown, and neither its log nor its disk shows why."""
+    return _has_ended(node) and ends_abruptly(node.log) and unwritable_store(node) is None
+
+
+def _has_ended(node: Node) -> bool:
+    return node.is_down and not hangs(node) and not node.loading
 
 
 def outdated_fatal_line(node: Node) -> FatalLine | None:

@@ -29,13 +29,14 @@ from symphony_doctor.api import (
     Subject,
     check,
     known,
+    peer_id,
     plural,
     quorum_of,
 )
-from symphony_doctor.internal_api import items_of, node_finding, node_of, require
+from symphony_doctor.internal_api import DataPlacement, items_of, node_finding, node_of, require
 
 from ..common.causes import AT_RISK, anywhere, on_same_node
-from ..common.failure_causes import fatal_line, outdated_fatal_line
+from ..common.failure_causes import fatal_line, outdated_fatal_line, start_obstacle
 from ..common.pods import has_no_pod
 from ..common.route_targets import host_of
 from ..common.streams import PAIR
@@ -75,6 +76,8 @@ def quorum_lost(cluster: Cluster) -> Iterator[Finding | Gap]:
     responds, a node is down if its ports are closed and its log ends with a stop. On another host, closed ports are
     enough. If the log of a node ends with a fatal line, that line is the reason. Fix it before the start. Only the
     start is left if the disk has room again, or if the owner, file, setting or port in that line has changed since.
+    Without such a line, the store can show the reason: its disk is full or read-only, it has a wrong owner (JS037), or
+    it is damaged (JS025).
 
     What else it could be: a network fault between the doctor and the nodes. Or a server that is still loading its
     streams, as the log shows: that can take minutes, and begins again if you restart it.
@@ -233,13 +236,21 @@ def _describe_down(cluster: Cluster, down: tuple[str, ...]) -> str:
     return f"{listing(down)} {verb(len(down), 'is', 'are')} {state}"
 
 
-def _name_streams(cluster: Cluster, keys: tuple[StreamKey, ...]) -> str:
-    """Name streams with their accounts. Users' mirrors have the names of the system buckets, so they are counted."""
-    mirrors = _mirrors_of_system_buckets(cluster, keys)
-    names = [_name_with_account(cluster, key) for key in keys if key not in mirrors]
-    parts = []
-    if names:
-        parts.append(listing(names, most=4))
+def _name_unavailable(cluster: Cluster, down: tuple[str, ...], streams: tuple[StreamKey, ...]) -> str:
+    """Name some ``streams`` with their accounts, and the consumers of other streams that wait for the nodes ``down``.
+
+    Users' mirrors have the names of the system buckets, so they are counted.
+    """
+    mirrors = _mirrors_of_system_buckets(cluster, streams)
+    peers_down = {peer_id(node_of(cluster, name).peer_name) for name in down}
+    consumers = [
+        f"consumer {consumer.name} of {_name_with_account(cluster, consumer.stream)} "
+        f"({plural(len(consumer.peers), 'replica')})"
+        for consumer, absent_peers in DataPlacement(cluster).offline_consumers.items()
+        if absent_peers <= peers_down
+    ]
+    names = [_name_with_account(cluster, key) for key in streams if key not in mirrors]
+    parts = [listing(names, most=4), listing(consumers, most=2)]
     if mirrors:
         parts.append(f"{plural(len(mirrors), 'mirror')} of system buckets in users' accounts")
     return "; ".join(filter(None, parts))
@@ -290,24 +301,26 @@ def _outage_finding(
     detail: str,
     *last_resorts: Remedy,
 ) -> Finding:
-    """Return the finding for nodes that are down, with what their logs show and the streams that wait for them.
+    """Return the finding for nodes that are down, with what their logs show and the data that waits for them.
 
-    Single streams are named only while the cluster has a quorum. If the nodes only seem to be down because their host
-    names do not resolve, the finding gets another title and other remedies.
+    Streams and consumers are named only while the cluster has a quorum. If the nodes only seem to be down because
+    their host names do not resolve, the finding gets another title and other remedies.
 
-    ``detail`` is the first sentence of the finding's detail. ``last_resorts`` are listed after the start of the nodes.
+    ``detail`` describes the quorum. ``last_resorts`` are listed after the start of the nodes.
     """
     quorum = quorum_of(cluster)
     has_quorum = quorum.votes(quorum.members - {*down}) >= quorum.needed
     unavailable = Prediction(cluster).unavailable_without(down) if has_quorum else ()
     fatal_lines = _fatal_lines(cluster, down)
-    sentences = [detail]
+    unwritable_stores = _unwritable_stores(cluster, down)
+    sentences = [f"{name} cannot start: the disk of its store {disk.text}." for name, disk in unwritable_stores.items()]
+    sentences.append(detail)
     claims: tuple[Claim, ...] = ()
     if unavailable:
         stream_names = tuple((key.account, key.name) for key in unavailable)
         claims = (Claim(ClaimKind.WRITE_FAILS, streams=stream_names),)
-        streams = _name_streams(cluster, unavailable)
-        sentences.append(f"Unavailable until {listing(down)} {verb(len(down), 'is', 'are')} up: {streams}.")
+    if has_quorum and (effects := _name_unavailable(cluster, down, unavailable)):
+        sentences.append(f"Unavailable until {listing(down)} {verb(len(down), 'is', 'are')} up: {effects}.")
     sentences += _describe_logs(cluster, down, fatal_lines)
 
     remedies, warnings = _outage_remedies(cluster, down, unavailable, last_resorts, has_quorum=has_quorum)
@@ -322,7 +335,7 @@ def _outage_finding(
         detail=" ".join(sentences),
         subject=Subject("cluster", "quorum"),
         nodes=down,
-        evidence=_outage_evidence(running, fatal_lines),
+        evidence=_outage_evidence(running, fatal_lines, unwritable_stores),
         remedies=remedies,
         claims=claims,
     )
@@ -364,6 +377,17 @@ def _fatal_lines(cluster: Cluster, names: tuple[str, ...]) -> dict[str, FatalLin
     """Return the fatal line of each of some nodes whose log ends with one that still applies."""
     lines = {node.name: fatal_line(node) for node in cluster.nodes if node.name in names}
     return {name: line for name, line in lines.items() if line is not None}
+
+
+def _unwritable_stores(cluster: Cluster, names: tuple[str, ...]) -> dict[str, FatalLine]:
+    """Return the state of the disk of each of some nodes that it keeps from starting, unless the log has a reason."""
+    stores = {}
+    for name in names:
+        node = node_of(cluster, name)
+        obstacle = start_obstacle(node)
+        if obstacle is not None and obstacle != fatal_line(node):
+            stores[name] = obstacle
+    return stores
 
 
 def _describe_logs(cluster: Cluster, down: tuple[str, ...], fatal_lines: dict[str, FatalLine]) -> list[str]:
@@ -414,13 +438,17 @@ def _unresolved_routes(cluster: Cluster) -> Iterator[tuple[str, ConfiguredRoute]
                 yield node.name, route
 
 
-def _outage_evidence(running: dict[str, Seen[Running]], fatal_lines: dict[str, FatalLine]) -> Iterator[EvidenceEntry]:
-    """Yield how each node was seen to be up or down, and then the fatal lines."""
+def _outage_evidence(
+    running: dict[str, Seen[Running]], fatal_lines: dict[str, FatalLine], unwritable_stores: dict[str, FatalLine]
+) -> Iterator[EvidenceEntry]:
+    """Yield how each node was seen to be up or down, and then what keeps it from starting."""
     for node, seen in sorted(running.items()):
         state = "up" if seen.value.up else "down"
         yield EvidenceEntry(node, seen.where, "up", f"{state}: {seen.value.how}")
     for node, line in fatal_lines.items():
         yield EvidenceEntry(node, line.where, "no fatal line", line.text)
+    for node, disk in unwritable_stores.items():
+        yield EvidenceEntry(node, disk.where, "a writable disk", f"the disk {disk.text}")
 
 
 @check(

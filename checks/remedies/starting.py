@@ -47,7 +47,7 @@ from symphony_doctor.internal_api import (
     store_sharers,
 )
 
-from ..common.failure_causes import fatal_line
+from ..common.failure_causes import start_obstacle, unwritable_store
 from ..common.pods import has_no_pod
 from ..common.wording import listing, verb
 from .charts import open_files_of_pod
@@ -226,10 +226,10 @@ def _restart_hung(names: list[str], *, condition: str) -> Remedy:
 
 
 def _fatal_lines(nodes: Iterable[Node]) -> dict[str, FatalLine]:
-    """Return the fatal line of each node whose log ends with one, by the name of the node."""
+    """Return by node the fatal line that its log ends with, or the state of its disk in place of one."""
     lines = {}
     for node in nodes:
-        line = fatal_line(node)
+        line = start_obstacle(node)
         if line is not None:
             lines[node.name] = line
     return lines
@@ -276,6 +276,9 @@ def start(nodes: Iterable[str]) -> Remedy:
 def start_after_repair(node: Node, fatal: FatalLine) -> Remedy:
     """Return the remedy that removes the cause of a fatal log line, and then starts the node."""
     description, commands = preparation(node, fatal)
+    if unwritable_store(node) is not None:
+        # without this step, `fix` would only try a start that fails
+        commands += (ByHand(heading="Make the disk writable"),)
     is_meta_group = fatal.reason is FatalReason.SNAPSHOT and isinstance(node.system_account, Seen)
     return Remedy(
         description,

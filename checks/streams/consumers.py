@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import cache, partial
+
 from symphony_doctor.api import (
     Cluster,
     Consumer,
@@ -20,7 +22,7 @@ from symphony_doctor.api import (
     peer_id,
     plural,
 )
-from symphony_doctor.internal_api import node_finding, reported_at
+from symphony_doctor.internal_api import DataPlacement, node_finding, peer_label, reported_at, server_name_of
 
 from ..common.causes import DIVIDED, DOWN, ISOLATED, STORE_OUTDATED, UNUSABLE, anywhere, of_same_account, on_same_node
 from ..common.clocks import gaps_during_elections, is_young
@@ -37,9 +39,10 @@ from ..common.consumers import (
 )
 from ..common.ongoing_complaints import duration
 from ..common.samples import earlier_sample, seconds_between
-from ..common.wording import account_text, by_server_name, listing, login
+from ..common.wording import account_text, listing, login, verb
 from ..remedies.commands import nats, option, report, show
 from ..remedies.requests import with_request
+from ..remedies.starting import bring_up
 
 _RECONNECT_SECONDS = 60.0
 """Seconds in which clients come back to a server that was restarted."""
@@ -158,19 +161,26 @@ def consumer_unhealthy(
 
     How it is seen: none of the servers with the consumer reports a leader, or the leader had no contact with a replica
     for 10 s. Or messages and clients wait, no limit is reached, and there was no delivery for idle_seconds (JSZ).
+    Or the log of the meta group places half of a durable consumer's replicas on nodes that are down or removed. That
+    needs no system account.
 
     What else it could be: an election. Use --wait to check again later. While no node is down, a consumer without a
     leader is not reported until settling_seconds after a server started.
 
-    By hand: let the consumer elect another leader. If that does not help, restart the node that leads it.
+    By hand: let the consumer elect another leader. If that does not help, restart the node that leads it. If it is
+    offline, start its nodes. Then give it as many replicas as its stream has: `nats consumer edit --replicas`.
 
     Verify: `nats consumer info STREAM CONSUMER` shows a leader and current replicas.
     """
     yield from consumer_gaps(cluster)
-    node_names = _node_names_by_peer(cluster)
+    label_of = cache(partial(_label_of_follower, cluster))
     keys_with_leader = set()
     leaderless_reports: dict[tuple[str, str, str], dict[str, Consumer]] = {}
+    offline = _offline_findings(cluster)
+    yield from offline.values()
     for node, consumer in reported_consumers(cluster):
+        if consumer_key(consumer) in offline:
+            continue
         if not consumer.leader and cluster.size > 1:
             leaderless_reports.setdefault(consumer_key(consumer), {})[node] = consumer
             continue
@@ -178,7 +188,7 @@ def consumer_unhealthy(
         idle = reported_at(cluster, node) - consumer.active_at
         # these are the followers with which the leader has had no recent contact
         if consumer.unheard:
-            unreachable = tuple(sorted(node_names.get(peer, peer) for peer in consumer.unheard))
+            unreachable = tuple(sorted(map(label_of, consumer.unheard)))
             fault = f"has no healthy replica on {listing(unreachable)}"
             yield _unhealthy_finding(cluster, consumer, unreachable, fault, "unreachable")
         elif _should_deliver(consumer) and idle >= idle_seconds:
@@ -188,6 +198,35 @@ def consumer_unhealthy(
     # a consumer is leaderless only if none of its servers reports a leader
     leaderless_keys = sorted(leaderless_reports.keys() - keys_with_leader)
     yield from _report_leaderless(cluster, [leaderless_reports[key] for key in leaderless_keys], settling_seconds)
+
+
+def _offline_findings(cluster: Cluster) -> dict[tuple[str, str, str], Finding]:
+    """Return a finding for each consumer that lacks a majority of its replicas, by its account, stream and name."""
+    label_of = cache(partial(peer_label, cluster))
+    # cached, because thousands of consumers can be on the same nodes
+    start = cache(partial(bring_up, cluster))
+    findings = {}
+    for consumer, absent_peers in DataPlacement(cluster).offline_consumers.items():
+        stream = consumer.stream
+        nodes = tuple(sorted(map(label_of, absent_peers)))
+        if len(consumer.peers) == 1:
+            replicas = "its only replica is"
+        else:
+            replicas = f"{len(nodes)} of its {len(consumer.peers)} replicas {verb(len(nodes), 'is', 'are')}"
+        findings[stream.account, stream.name, consumer.name] = node_finding(
+            title=f"Consumer {consumer.name} of stream {stream.name} is offline: {replicas} on {listing(nodes)}",
+            detail="Its clients receive no messages. Do not create it again: it would forget what they have processed.",
+            subject=Subject("consumer", f"{stream.name} > {consumer.name}", stream.account),
+            evidence=(EvidenceEntry(node, "log of the meta group", "a running replica", "absent") for node in nodes),
+            remedies=start(nodes),
+        )
+    return findings
+
+
+def _label_of_follower(cluster: Cluster, name_or_id: str) -> str:
+    """Return what findings call a follower, which its leader reports by its server name or else by its peer ID."""
+    peer = peer_id(name_or_id) if server_name_of(cluster, peer_id(name_or_id)) else name_or_id
+    return peer_label(cluster, peer)
 
 
 def _report_leaderless(
@@ -206,13 +245,6 @@ def _report_leaderless(
     for reports_by_node in leaderless_consumers:
         first_report = next(iter(reports_by_node.values()))
         yield _unhealthy_finding(cluster, first_report, tuple(sorted(reports_by_node)), "has no leader", "no leader")
-
-
-def _node_names_by_peer(cluster: Cluster) -> dict[str, str]:
-    """Return the name of each node by its server name and by its peer ID. A leader can report a peer by either."""
-    by_name = {server: node.name for server, node in by_server_name(cluster).items()}
-    by_id = {peer_id(server): node_name for server, node_name in by_name.items()}
-    return by_id | by_name
 
 
 def _should_deliver(consumer: Consumer) -> bool:

@@ -39,7 +39,7 @@ from symphony_doctor.api import (
 from symphony_doctor.internal_api import edit_stream, gaps_of, items_of, node_finding, node_of, require, retention
 
 from ..common.causes import of_same_subject, on_same_node
-from ..common.failure_causes import NEARLY_FULL, fatal_line
+from ..common.failure_causes import NEARLY_FULL, start_obstacle
 from ..common.ongoing_complaints import events_of
 from ..common.streams import largest_reservations, subject_of
 from ..common.wording import account_text, login
@@ -136,7 +136,7 @@ def _streams_on_disk(node: Node) -> list[StreamState]:
 
 
 def _has_stopped_for_full_disk(node: Node) -> bool:
-    fatal = fatal_line(node) if node.is_down else None
+    fatal = start_obstacle(node) if node.is_down else None
     return fatal is not None and fatal.reason is FatalReason.DISK
 
 

@@ -37,6 +37,7 @@ from symphony_doctor.api import (
 from symphony_doctor.internal_api import doctor_command, items_of, node_finding, one_sample, stored_replicated_streams
 
 from ..common.causes import DIVIDED, FULL_DISK, anywhere
+from ..common.failure_causes import has_crashed
 from ..common.unread import unread
 from ..common.wording import by_server_name, listing, verb
 from ..remedies.replicas import rebuild
@@ -73,7 +74,8 @@ def message_block_damaged(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     How it is seen: in the files msgs/N.blk. A record has a wrong checksum or length, or a block lacks records that the
     node's index.db or its server lists. A second reading must show the same place, so a block that is being written is
-    not reported. `run` reads Symphony's own buckets up to 1 MB each. `symphony-doctor verify` reads all streams.
+    not reported. `run` reads Symphony's own buckets up to 1 MB each. If a server has ended without a shutdown or
+    a known reason, it also reads up to 200 of its streams, and 32 MB. `symphony-doctor verify` reads all streams.
 
     What else it could be: the directory is a copy that was made while its server was writing. Damage in a message that
     is already removed does not affect clients yet.
@@ -90,7 +92,14 @@ def message_block_damaged(cluster: Cluster) -> Iterator[Finding | Gap]:
     for node in cluster.nodes:
         damaged = [replica for replica in _replicas_on(node) if replica.damage]
         if damaged:
-            yield _finding(cluster, node, damaged, f"{verb(len(damaged), 'is', 'are')} damaged on {node.name}")
+            finding = _finding(cluster, node, damaged, f"{verb(len(damaged), 'is', 'are')} damaged on {node.name}")
+            yield _as_cause_of_crash(finding, node) if has_crashed(node) else finding
+
+
+def _as_cause_of_crash(finding: Finding, node: Node) -> Finding:
+    """Return a finding on a damaged store as the cause of its node being down. Its remedy starts the node."""
+    detail = f"{node.name} is down, and its log ends without a shutdown. The damage can have ended the server."
+    return replace(finding, detail=f"{detail} {finding.detail}", explains=("QU001", "QU002", "QU004", "SV008"))
 
 
 def _verified_replicas(stores: Mapping[str, Seen[StoredCopies]]) -> list[StoredCopy]:

@@ -34,7 +34,23 @@ def mount_unit(directory: str) -> str:
 def mount_entries(text: str) -> Iterator[MountEntry]:
     """Yield the entries of a table in their order, without swap space."""
     for line in text.splitlines():
-        fields = [_OCTAL_ESCAPE.sub(lambda match: chr(int(match[1], 8)), field) for field in line.split()]
-        match fields:
+        match _fields(line):
             case [source, directory, kind, *rest] if directory.startswith("/") and not source.startswith("#"):
                 yield MountEntry(source, directory, kind, tuple(rest[0].split(",")) if rest else ())
+
+
+def is_read_only(mountinfo: str, directory: str) -> bool:
+    """Tell from /proc/PID/mountinfo whether the file system that is mounted on a directory is itself read-only.
+
+    The options of the mount do not count: a container or a unit with ProtectSystem can have a read-only view of it.
+    """
+    # of several mounts on one directory, the last hides the others
+    for line in reversed(mountinfo.splitlines()):
+        match _fields(line):
+            case [_id, _parent, _device, _root, mount_point, *_, file_system_options] if mount_point == directory:
+                return "ro" in file_system_options.split(",")
+    return False
+
+
+def _fields(line: str) -> list[str]:
+    return [_OCTAL_ESCAPE.sub(lambda match: chr(int(match[1], 8)), field) for field in line.split()]

@@ -98,6 +98,8 @@ class Disk(Struct, frozen=True):
     mount: str = ""
     device: str = ""
     inode: str = ""
+    is_read_only: bool = False
+    """the file system itself is known to be read-only, as after an error of the disk"""
 
     @property
     def used_percent(self) -> float:
@@ -132,7 +134,7 @@ class Assignment(Struct, frozen=True):
     """set only if the servers cannot be queried for it"""
     raft_group: str = ""
     narrow_consumers: tuple[ConsumerAssignment, ...] = ()
-    """durable consumers with one or two replicas, which stop when one node stops"""
+    """durable consumers with one or two replicas, or with fewer than the stream"""
     cluster: str = ""
     """the name of the cluster in which servers look for its replicas; empty if unknown"""
     created_at: float = 0.0

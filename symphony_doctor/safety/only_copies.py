@@ -16,6 +16,7 @@ from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.jetstream import Assignment, Stream, StreamState
 from symphony_doctor.model.lookup import hangs, reported_consumers, reported_streams
 from symphony_doctor.model.mirroring import Origins, Refill, is_system_view
+from symphony_doctor.model.quorum import quorum_of
 from symphony_doctor.model.raft import peer_id
 from symphony_doctor.model.replica_sync import ReplicaSync
 from symphony_doctor.model.retention import consumer_replicas
@@ -68,7 +69,7 @@ class OnlyCopy(Struct, frozen=True, order=True):
 
 
 class PlacedConsumer(Struct, frozen=True, order=True):
-    """A durable consumer with one replica or two, on ``peers`` by id."""
+    """A durable consumer, with its replicas on ``peers`` by id."""
 
     stream: StreamKey
     name: str
@@ -397,22 +398,44 @@ class DataPlacement:
     def consumers(self) -> tuple[PlacedConsumer, ...]:
         """The durable consumers with one or two replicas, from their servers or else from the meta group's log."""
         by_stream_and_name: dict[tuple[StreamKey, str], PlacedConsumer] = {}
+        unreported = [
+            consumer
+            for consumer in self._logged_consumers()
+            if len(consumer.peers) <= _MAX_REPLICAS_WITHOUT_FAILOVER
+            and self._reporting_peers.isdisjoint(consumer.peers)
+        ]
         # the report of a server comes later, and so replaces the entry from the log
-        for consumer in (*self._logged_consumers(), *self._reported_consumers()):
+        for consumer in (*unreported, *self._reported_consumers()):
             by_stream_and_name[consumer.stream, consumer.name] = consumer
         return tuple(by_stream_and_name[key] for key in sorted(by_stream_and_name))
 
+    @cached_property
+    def offline_consumers(self) -> dict[PlacedConsumer, frozenset[str]]:
+        """The durable consumers that lack a majority of their replicas, each with the ids of its absent peers.
+
+        A peer is absent if it is down or stale. No server may be left to report such a consumer, so they come from the
+        meta group's log. Those of a stream that lacks its own majority are omitted.
+        """
+        absent = self._peers_down | {peer.peer_id for peer in quorum_of(self._cluster).removed}
+        if not absent:
+            return {}
+        unavailable_streams = set(self._prediction.unavailable_without(absent))
+        return {
+            consumer: consumer.peers & absent
+            for consumer in self._logged_consumers()
+            if 2 * len(consumer.peers & absent) >= len(consumer.peers) and consumer.stream not in unavailable_streams
+        }
+
     def _logged_consumers(self) -> Iterator[PlacedConsumer]:
-        """Yield the durable consumers with one or two replicas in the meta log, if none of their servers responded."""
+        """Yield the durable consumers in the meta log that have one or two replicas, or fewer than their stream."""
         for key, assignment in self._logged_assignments.items():
             for consumer in assignment.narrow_consumers:
-                if self._reporting_peers.isdisjoint(consumer.peers):
-                    yield PlacedConsumer(
-                        stream=key,
-                        name=consumer.name,
-                        peers=frozenset(consumer.peers),
-                        is_in_memory=consumer.is_in_memory or assignment.storage != "file",
-                    )
+                yield PlacedConsumer(
+                    stream=key,
+                    name=consumer.name,
+                    peers=frozenset(consumer.peers),
+                    is_in_memory=consumer.is_in_memory or assignment.storage != "file",
+                )
 
     def _reported_consumers(self) -> Iterator[PlacedConsumer]:
         """Yield the durable consumers with one or two replicas that the servers report, each with its peers.

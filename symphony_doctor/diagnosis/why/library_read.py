@@ -23,6 +23,7 @@ from symphony_doctor.model.words import plural
 
 DOMAIN_FIX: Final = "Check that a server has this jetstream.domain, or remove the domain from the client"
 
+_CONSUMER_OFFLINE: Final = 10119
 _NOT_FOUND_CODES: Final = frozenset({NO_CONSUMER, NO_MESSAGE, NO_STREAM})
 _NOT_FOUND_STATUS: Final = 404
 
@@ -134,7 +135,10 @@ def _describe_json_response(subject: str, response: _Response) -> Read:
     """Return the record of a read that got JSON, whose fields show what was returned. "Not found" is not a refusal."""
     if error := response.error:
         is_not_found = error.err_code in _NOT_FOUND_CODES
-        return Read(subject, error.text, is_refused=not is_not_found, is_not_found=is_not_found)
+        is_offline = error.err_code == _CONSUMER_OFFLINE
+        return Read(
+            subject, error.text, is_refused=not is_not_found, is_not_found=is_not_found, is_consumer_offline=is_offline
+        )
     if response.message is not None:
         return Read(subject, f"the message with sequence {response.message.seq}")
     if isinstance(response.state.get("messages"), int):

@@ -263,6 +263,7 @@ class Read(Struct, frozen=True):
     response: str | Missing
     is_refused: bool = False
     is_not_found: bool = False
+    is_consumer_offline: bool = False
 
     @property
     def has_succeeded(self) -> bool:

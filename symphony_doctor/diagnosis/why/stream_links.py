@@ -59,7 +59,7 @@ def stream_link(context: RequestContext) -> Iterator[Note]:
     if not complaint.subject:
         yield note_that_no("stream was named; use --bucket or --stream")
     for name in unanswered_streams(context):
-        yield _leaderless_stream_note(context, name, is_sure=False)
+        yield _leaderless_note(context, "stream", name, is_sure=False)
 
 
 def _judge_named_stream(context: RequestContext) -> Iterator[Note]:
@@ -68,7 +68,7 @@ def _judge_named_stream(context: RequestContext) -> Iterator[Note]:
     # None unless the stream's leader has reported it
     state = retention.led_state(stream)
     if state is None and context.complaint.stream in unanswered_streams(context):
-        yield _leaderless_stream_note(context, context.complaint.stream, is_sure=True)
+        yield _leaderless_note(context, "stream", context.complaint.stream, is_sure=True)
     elif stream is None:
         yield from _judge_absent_stream(context)
     elif state is None:
@@ -97,19 +97,19 @@ def _judge_stream_with_leader(context: RequestContext, stream: Stream, state: St
         yield _never_written_note(context, stream, state)
 
 
-def _leaderless_stream_note(context: RequestContext, stream_name: str, *, is_sure: bool) -> Note:
-    """Return the fault of a stream that the meta leader lists without a response from its leader.
+def _leaderless_note(context: RequestContext, kind: str, name: str, *, is_sure: bool) -> Note:
+    """Return the fault of a stream or a consumer (``kind``) that the meta leader knows, but whose leader is missing.
 
     With ``is_sure`` it fails the link; otherwise it is only a possible cause.
     """
     down_node_names = [node.name for node in context.cluster.nodes if node.is_down]
-    detail = "A stream needs a majority of its replicas for a leader: with one or two replicas, it needs all."
+    detail = f"A {kind} needs a majority of its replicas for a leader: with one or two replicas, it needs all."
     fix = (
         f"Start {join_names(down_node_names)}"
         if down_node_names
         else "Check that the nodes of its replicas run and have routes"
     )
-    return fault_note(f"Stream {stream_name} exists, but no leader of it responds", fix, detail, is_sure=is_sure)
+    return fault_note(f"{kind.capitalize()} {name} exists, but no leader of it responds", fix, detail, is_sure=is_sure)
 
 
 def _judge_absent_stream(context: RequestContext) -> Iterator[Note]:
@@ -256,6 +256,9 @@ def consumer_link(context: RequestContext) -> Iterator[Note]:
     all_consumers = items_of(evidence)
     judged_consumers = [consumer for consumer in all_consumers if complaint.consumer in {"", consumer.name}]
     yield from _consumer_findings(context, judged_consumers)
+    if complaint.consumer and any(read.is_consumer_offline for read in context.live.reads):
+        yield _leaderless_note(context, "consumer", complaint.consumer, is_sure=True)
+        return
     stream_has_consumers = context.stream is not None and bool(all_consumers)
     if not complaint.consumer and not stream_has_consumers:
         return  # nothing suggests that the request uses a consumer

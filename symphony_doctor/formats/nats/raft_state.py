@@ -347,8 +347,7 @@ def _assignment(stream: _Stream, read_config: ReadConfig | None) -> Assignment:
         is_mirror=config.mirror is not None,
         config=read_config(bytes(stream.stream), config.name, account) if read_config is not None else None,
         raft_group=group.name,
-        # the consumers with so few replicas that they lose their quorum if one peer fails
-        narrow_consumers=tuple(_narrow_consumers(consumers)),
+        narrow_consumers=tuple(_narrow_consumers(consumers, len(peers))),
         cluster=intern(group.cluster),
         # needed only to examine the streams with one replica, which are also recognised by this value
         created_at=_unix_seconds(stream.created) if len(peers) == 1 else 0.0,
@@ -359,12 +358,12 @@ def _is_durable(consumer: _Consumer) -> bool:
     return bool(consumer.consumer and consumer.consumer.durable_name)
 
 
-def _narrow_consumers(consumers: Iterable[_Consumer]) -> Iterator[ConsumerAssignment]:
-    """Yield the consumers that outlast their client, and that lose their quorum if one peer fails."""
+def _narrow_consumers(consumers: Iterable[_Consumer], stream_replicas: int) -> Iterator[ConsumerAssignment]:
+    """Yield the consumers that outlast their client, and lose their quorum with one peer or before their stream."""
     for consumer in consumers:
         peers = consumer.group.peers if consumer.group else None
         config = consumer.consumer
-        if config is None or not peers or len(peers) >= _MIN_REDUNDANT_REPLICAS:
+        if config is None or not peers or len(peers) >= max(_MIN_REDUNDANT_REPLICAS, stream_replicas):
             continue
         if outlasts_client(config.durable_name, config.ack_policy, config.inactive_threshold):
             yield ConsumerAssignment(consumer.name, peers, config.mem_storage)
@@ -405,9 +404,8 @@ def _update_stream(streams: _Assignments, stream: Assignment, *, is_removed: boo
 def _update_consumer(streams: _Assignments, consumer: _Consumer, *, is_removed: bool) -> None:
     """Add, replace or remove a consumer in the assignment of its stream; do nothing if the stream is unknown.
 
-    The assignment has two lists: the names of the durable consumers, and the "narrow" consumers, which have so few
-    replicas that they lose their quorum if one peer fails. The consumer is dropped from both, and then added where it
-    belongs.
+    The assignment has two lists: the names of the durable consumers, and the "narrow" consumers, which have few
+    replicas. The consumer is dropped from both, and then added where it belongs.
     """
     key = _account(consumer.client), consumer.stream
     stream = streams.get(key)
@@ -418,7 +416,7 @@ def _update_consumer(streams: _Assignments, consumer: _Consumer, *, is_removed: 
     if not is_removed:
         if _is_durable(consumer):
             durable_names.append(consumer.name)
-        narrow_consumers += _narrow_consumers((consumer,))
+        narrow_consumers += _narrow_consumers((consumer,), len(stream.peers))
     streams[key] = msgspec.structs.replace(
         stream, consumers=tuple(durable_names), narrow_consumers=tuple(narrow_consumers)
     )

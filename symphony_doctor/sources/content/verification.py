@@ -19,7 +19,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.model.evidence import NOT_ASKED, Evidence, Missing, Reason, Seen
 from symphony_doctor.model.jetstream import StreamConfig, StreamDirectory, StreamState
-from symphony_doctor.model.lookup import items_of, streams_with_rebuilt_index
+from symphony_doctor.model.lookup import ends_abruptly, items_of, streams_with_rebuilt_index
 from symphony_doctor.model.policy import SYSTEM_BUCKETS
 from symphony_doctor.model.stored_copy import Affected, BlockDamage, StoredCopies, StoredCopy, is_named
 from symphony_doctor.sources.content.block_files import BlockFiles, Listing, LocalBlocks, RemoteBlocks
@@ -42,6 +42,10 @@ _MAX_REINDEXED: Final = 50
 
 _MAX_BYTES_WITH_MISSING_BLOCK: Final = 256 * 1024 * 1024
 """The limit of a diagnosis if such a stream lacks a block on one node. The hosts hash the equal blocks."""
+
+_MAX_STREAMS_AFTER_CRASH: Final = 200
+_MAX_BYTES_AFTER_CRASH: Final = 32 * 1024 * 1024
+"""The streams of crashed servers that a diagnosis lists, and the bytes of all their replicas that it verifies."""
 
 _MAX_BYTES_WITH_DIGEST: Final = 64 * 1024
 """Bytes of a block up to which a remote listing includes its digest. `--rate` does not limit these reads."""
@@ -69,8 +73,8 @@ async def with_stored_copies(
 ) -> list[NodeFiles]:
     """Verify the message blocks of the chosen streams, and return each node with the results for its replicas.
 
-    `verify` chooses streams by name. A diagnosis chooses the system buckets, and streams whose index a server has
-    rebuilt. What cannot be read is missing with its reason; nothing raises.
+    `verify` chooses streams by name. A diagnosis chooses the system buckets, streams whose index a server has
+    rebuilt, and those of a server that has crashed. What cannot be read is missing with its reason; nothing raises.
     """
     if not request.read_data or not nodes:
         return list(nodes)
@@ -158,7 +162,12 @@ class _StoreVerifier:
         self._replicas_by_stream: dict[_Key, list[ReplicaDirectory]] = {}
         # by node and stream; None until the replica is verified
         self._results: dict[str, dict[_Key, StoredCopy | None]] = {node.directory: {} for node in nodes}
-        answers = [answer for answer in seen if isinstance(answer, ServerAnswers) and answer.server_name]
+        attempts = [answer for answer in seen if isinstance(answer, ServerAnswers)]
+        answers = [answer for answer in attempts if answer.server_name]
+        self._of_crashed_servers = _streams_of_crashed_servers(nodes, attempts)
+        # the streams of crashed servers are read whatever their size, as long as the spare bytes last
+        self._spare_bytes = _MAX_BYTES_AFTER_CRASH
+        self._without_limit: set[_Key] = set()
         self._reindexed = _reindexed_streams(nodes, answers)
         self._schedule_replicas(nodes, answers, stores)
 
@@ -191,7 +200,8 @@ class _StoreVerifier:
     def _is_chosen(self, account: str, stream: str) -> bool:
         if self._verification is not None:
             return is_named(stream, self._verification.names)
-        return stream in SYSTEM_BUCKETS or (account, stream) in self._reindexed
+        key = (account, stream)
+        return stream in SYSTEM_BUCKETS or key in self._reindexed or key in self._of_crashed_servers
 
     def _add(
         self,
@@ -243,8 +253,8 @@ class _StoreVerifier:
             return Missing.of(Reason.ENCRYPTED)
         if directory.config is None or directory.config.name != directory.name:
             return Missing.of(Reason.NOT_READ, directory.path(store), "has no readable meta.inf of this stream")
-        is_ordinary_diagnosis = self._verification is None
-        if is_ordinary_diagnosis and state is not None and state.stored_bytes > _MAX_BYTES_IN_DIAGNOSIS:
+        has_limit = self._verification is None and (directory.account, directory.name) not in self._of_crashed_servers
+        if has_limit and state is not None and state.stored_bytes > _MAX_BYTES_IN_DIAGNOSIS:
             return _too_large(directory.name)
         return directory.config
 
@@ -270,6 +280,9 @@ class _StoreVerifier:
                 stream_sizes[key] = sum(_total_bytes(listings[replica.place, key]) for replica in replicas)
             # small streams first: they get the checksums that a diagnosis has time for
             for key in sorted(stream_sizes, key=stream_sizes.__getitem__):
+                if key in self._of_crashed_servers and stream_sizes[key] <= self._spare_bytes:
+                    self._spare_bytes -= stream_sizes[key]
+                    self._without_limit.add(key)
                 for group in _comparable_groups(self._replicas_by_stream[key]):
                     self._verify(key, [(replica, listings.pop((replica.place, key))) for replica in group])
 
@@ -347,12 +360,13 @@ class _StoreVerifier:
         # A rebuilt index together with a missing block suggests lost messages, which is worth a longer read.
         if key in self._reindexed and _is_block_missing(listing for _, listing in listed):
             max_bytes = _MAX_BYTES_WITH_MISSING_BLOCK
+        # `_verification` holds the options of `verify`, which has no size limit; it is None in a diagnosis
+        has_limit = self._verification is None and key not in self._without_limit
         readers = []
         for replica, listing in listed:
             if isinstance(listing, Missing):
                 self._results[replica.place][key] = StoredCopy(*key, unverified=listing)
-            # `_verification` holds the options of `verify`, which has no size limit; it is None in a diagnosis
-            elif self._verification is None and _total_bytes(listing) > max_bytes:
+            elif has_limit and _total_bytes(listing) > max_bytes:
                 self._results[replica.place][key] = StoredCopy(*key, unverified=_too_large(stream))
             else:
                 readers.append(ReplicaReader(replica, listing.value))
@@ -473,6 +487,26 @@ def _persistent_faults(
         for sequence, fault in faults.items()
         if sequence in earlier_faults and (is_stuck or sequence < earlier_reader.last)
     }
+
+
+def _streams_of_crashed_servers(nodes: Iterable[NodeFiles], attempts: Iterable[ServerAnswers]) -> frozenset[_Key]:
+    """Return the first streams on the nodes that refuse connections, and whose logs end abruptly.
+
+    The streams that such a server was loading come first.
+    """
+    refusing = {
+        attempt.directory
+        for attempt in attempts
+        if isinstance(attempt.greeting, Missing) and attempt.greeting.reason is Reason.REFUSED
+    }
+    keys: list[_Key] = []
+    loading: set[str] = set()
+    for node in nodes:
+        if node.directory in refusing and not _is_known_to_run(node) and ends_abruptly(node.log):
+            keys += ((directory.account, directory.name) for directory in items_of(node.stream_directories))
+            loading.update(*(log.loading for log in items_of(node.log)))
+    keys.sort(key=lambda key: " > ".join(key) not in loading)
+    return frozenset(keys[:_MAX_STREAMS_AFTER_CRASH])
 
 
 def _reindexed_streams(nodes: Iterable[NodeFiles], answers: Iterable[ServerAnswers]) -> frozenset[_Key]:

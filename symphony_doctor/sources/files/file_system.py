@@ -14,7 +14,7 @@ from typing import BinaryIO, Final, Literal, Protocol, TypeAlias, TypeVar
 
 from msgspec import Struct
 
-from symphony_doctor.formats.fstab import mount_entries
+from symphony_doctor.formats.fstab import is_read_only, mount_entries
 from symphony_doctor.model.evidence import Evidence, Missing, Seen
 from symphony_doctor.model.jetstream import Disk
 from symphony_doctor.sources.deadline import Deadline, run_in_thread
@@ -228,6 +228,13 @@ def _local_mount(path: Path) -> tuple[str, str, str]:
     return share, deepest.directory, deepest.source
 
 
+def _is_file_system_read_only(mount_point: str) -> bool:
+    try:
+        return is_read_only(Path("/proc/self/mountinfo").read_text(encoding="utf-8", errors="replace"), mount_point)
+    except OSError:
+        return False
+
+
 def _local_inode(path: Path, source: str) -> str:
     try:
         status = path.stat()
@@ -322,6 +329,8 @@ class LocalFiles(FileSystem):
             mount=mount_point,
             device=device_of(mount_source),
             inode=_local_inode(path, mount_source),
+            # the flag is also set by a read-only view of a writable file system
+            is_read_only=bool(status.f_flag & os.ST_RDONLY) and _is_file_system_read_only(mount_point),
         )
 
     def open_log(self, path: Path) -> OpenLog:

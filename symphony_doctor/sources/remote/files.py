@@ -17,6 +17,9 @@ from itertools import islice
 from pathlib import Path
 from typing import Final, TypeVar
 
+from msgspec.structs import replace
+
+from symphony_doctor.formats.fstab import is_read_only
 from symphony_doctor.formats.logs.journald import RECENT, JournaldQuery
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
 from symphony_doctor.model.jetstream import Disk
@@ -229,7 +232,10 @@ class RemoteFiles(FileSystem):
 
     def disk(self, path: Path) -> Disk | None:
         """Return the file system that a directory is on, as df reports it on the host."""
-        return self._fact("D", self._key(path), self.facts.disks)
+        disk = self._fact("D", self._key(path), self.facts.disks)
+        # asked before the disk is known, so that one round has both
+        mountinfo = "".join(self.words_in(Path("/proc/self/mountinfo")))
+        return None if disk is None else replace(disk, is_read_only=is_read_only(mountinfo, disk.mount))
 
     def prepare_logs(self, paths: Sequence[Path], budget: int) -> None:
         """Fetch the ends of these logs, newest first, up to ``budget`` bytes in total."""

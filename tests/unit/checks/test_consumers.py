@@ -7,9 +7,12 @@ from msgspec.structs import replace
 
 from symphony_doctor.api import Cluster, Consumer, Delivery, EvidenceState, Missing, Seen, peer_id
 from symphony_doctor.model.cluster import ONE_SAMPLE
+from symphony_doctor.model.jetstream import Assignment, ConsumerAssignment
 from symphony_doctor.testing import NOW, USER, changed, healthy, judge
 
 from .judging import jetstream_of, only, silent, skipped
+from .links import GHOST, with_peers
+from .node_data import NODES, down, known_streams
 
 BILLING = Consumer(
     account=USER,
@@ -105,8 +108,8 @@ def test_co002_fault_a_client_waits_in_vain() -> None:
 
 def test_co002_fault_a_replica_whose_server_is_known_by_its_id() -> None:
     """The leader has not heard node3 since it was elected, so it knows no name; other peers are no nodes."""
-    finding = only("CO002", having(replace(BILLING, unheard=(peer_id("node3"), "Oyyg2pT3"))))
-    assert finding.nodes == ("Oyyg2pT3", "node3")
+    finding = only("CO002", having(replace(BILLING, unheard=(peer_id("node3"), peer_id("gone")))))
+    assert set(finding.nodes) == {peer_id("gone"), "node3"}
 
 
 @pytest.mark.parametrize(
@@ -194,3 +197,49 @@ def test_co004_near_miss_a_client_that_was_restarted() -> None:
 def test_co003_fault_watchers_that_the_server_keeps_for_long() -> None:
     """They are ephemeral, but their inactive threshold is a day."""
     assert only("CO003", idle(300, is_durable=False, is_kept=True, delivery=Delivery(0)))
+
+
+def placed(*nodes: str, stream_nodes: tuple[str, ...] = NODES, size: int = 3) -> Cluster:
+    """Let the log of the meta group have the consumer worker on some nodes."""
+    worker = ConsumerAssignment("worker", tuple(map(peer_id, nodes)))
+    peers = tuple(map(peer_id, stream_nodes))
+    return known_streams(
+        healthy(size), Assignment(USER, "ORDERS", len(peers), "file", peers, narrow_consumers=(worker,))
+    )
+
+
+@pytest.mark.parametrize(
+    ("cluster", "replicas", "outage"),
+    [
+        (down(placed("node3"), "node3"), "its only replica is on node3", "(1 replica)"),
+        (down(placed("node1", "node3"), "node3"), "1 of its 2 replicas is on node3", "(2 replicas)"),
+        (
+            down(placed(*NODES, stream_nodes=(*NODES, "node4", "node5"), size=5), "node2", "node3"),
+            "2 of its 3 replicas are on node2 and node3",
+            "(3 replicas)",
+        ),
+    ],
+)
+def test_co002_fault_the_replicas_are_on_nodes_that_are_down(cluster: Cluster, replicas: str, outage: str) -> None:
+    """The stream keeps its quorum, but its consumer does not."""
+    finding = only("CO002", cluster)
+    assert finding.title == f"Consumer worker of stream ORDERS is offline: {replicas}"
+    assert finding.remedies[0].title.startswith("Start Symphony on")
+    detail = only("QU002", cluster).detail
+    assert "consumer worker of ORDERS" in detail
+    assert outage in detail
+
+
+def test_co002_fault_the_only_replica_is_on_a_stale_peer() -> None:
+    """No node is down, but the consumer is placed on a removed one."""
+    assert only("CO002", with_peers(placed("node4"), GHOST)).nodes == ("node4",)
+
+
+@pytest.mark.parametrize(
+    "cluster",
+    [placed("node3"), down(placed("node1"), "node3"), down(placed("node3", stream_nodes=("node3",)), "node3")],
+    ids=["all are up", "another node is down", "the stream is unavailable too"],
+)
+def test_co002_near_miss_a_consumer_with_one_replica(cluster: Cluster) -> None:
+    """Its replica is on a running node, or the outage of its stream says more."""
+    assert judge("CO002", cluster).findings == ()

@@ -88,3 +88,34 @@ def test_after_the_owner_is_corrected_only_the_start_is_left(code: str, line: st
     is_up = operation is Operation.RESTART
     assert left_to_do(code, node2(line, is_up=is_up)) == {}
     assert left_to_do(code, node2(line, is_up=is_up, is_corrected=True)) == {"node2": operation}
+
+
+@pytest.mark.parametrize(
+    ("disk", "state", "repair"),
+    [
+        (Disk(100 * MEGABYTE, 0), "is full", "Free disk space"),
+        (replace(WITH_ROOM, files=1000, free_files=0), "has run out of inodes", "Free disk space"),
+        (replace(WITH_ROOM, is_read_only=True), "is read-only", "Find out why the file system"),
+    ],
+)
+@pytest.mark.parametrize("last_line", ["[INF] Starting nats-server", "[INF] Server Exiting..", "[FTL] panic: EOF"])
+def test_the_disk_shows_a_reason_that_the_log_lacks(disk: Disk, state: str, repair: str, last_line: str) -> None:
+    cluster = node2(last_line, is_up=False, disk=disk)
+    finding = only("QU002", cluster)
+    assert finding.detail.startswith(f"node2 cannot start: the disk of its store {state}.")
+    assert finding.remedies[0].title.startswith(repair)
+    assert not left_to_do("QU002", cluster), "a start alone would fail"
+    assert silent("JS009", cluster)
+
+
+@pytest.mark.parametrize(
+    "cluster",
+    [
+        node2("[INF] Starting nats-server", is_up=False, disk=Disk(100 * MEGABYTE, 2 * MEGABYTE)),
+        node2("[INF] Starting nats-server", is_up=False, disk=replace(WITH_ROOM, is_read_only=True), is_copy=True),
+    ],
+    ids=["nearly full", "a read-only copy"],
+)
+def test_a_disk_that_allows_a_start_is_not_the_reason(cluster: Cluster) -> None:
+    assert "cannot start" not in only("QU002", cluster).detail
+    assert left_to_do("QU002", cluster) == {"node2": Operation.START}

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
 from msgspec.structs import replace
 
 from symphony_doctor.api import (
@@ -26,7 +27,10 @@ from symphony_doctor.model.report import CheckStatus
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.request import Request, Verification
 from symphony_doctor.testing import changed, healthy, installed_checks, judge
+from symphony_doctor.testing.parts import log
 from symphony_doctor.workflows.fix.offers import with_fix_commands
+
+from .node_data import down
 
 STREAM = next(each for each in healthy().streams if each.name == "KV_symphony_roles")
 LEADER = STREAM.leaders[0]
@@ -100,3 +104,11 @@ def test_the_offered_command_verifies_only_the_faulty_stream_again() -> None:
     (found,) = with_fix_commands(diagnose(checks, cluster), cluster, request, ("--ssh",), services).findings
     expected = "symphony-doctor fix --select JS025 --restart --verify KV_symphony_roles --ssh"
     assert found.finding.remedies[0].fix_command == expected
+
+
+@pytest.mark.parametrize(("was_shut_down", "roots"), [(False, {"JS025"}), (True, {"JS025", "QU002"})])
+def test_damage_is_the_cause_of_a_crash_but_not_of_a_shutdown(*, was_shut_down: bool, roots: set[str]) -> None:
+    cluster = down(with_copies({FOLLOWER: DAMAGED}, is_requested=False), FOLLOWER)
+    cluster = changed(cluster, FOLLOWER, log=Seen((log(FOLLOWER, stopped=was_shut_down),), "nats.log"))
+    checks = [check for check in installed_checks() if check.code in {"JS025", "QU002"}]
+    assert {each.code for each in diagnose(checks, cluster).findings if each.cause is None} == roots
