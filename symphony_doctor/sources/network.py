@@ -90,14 +90,14 @@ def _client_port_of_first(configs: Sequence[NatsConfig]) -> list[int]:
     return [config.client.port for config in configs[:1] if config.client is not None]
 
 
-def _advertised_client_port(greeting: RouteGreeting) -> list[int]:
-    """Return the client port of the server that sent a route greeting, as a list that is empty if it names none.
+def _client_addresses_behind(host: str, greeting: RouteGreeting, guessed_ports: Sequence[int]) -> list[Address]:
+    """Return where the client port may be of the server that has greeted on a route to ``host``, the best first.
 
-    The greeting can list the addresses of several servers. The first is the server's own.
+    That host comes before the advertised ones, because certificates contain its name.
     """
-    addresses = filter(None, map(route_address, greeting.connect_urls))
-    ports = [port for _, port in addresses]
-    return ports[:1]
+    advertised = [Address(*address) for address in filter(None, map(route_address, greeting.connect_urls))]
+    ports = (*(address.port for address in advertised[:1]), *guessed_ports)
+    return list(dict.fromkeys((*(Address(host, port) for port in ports), *advertised)))
 
 
 def _ui_port_by_client_port(files: Iterable[NodeFiles]) -> dict[int, int]:
@@ -151,6 +151,7 @@ class _Network:
         self._tls = request.tls.with_nodes(_readable_configs(local_nodes))
         greeter = Greetings(greetings, request.seconds, self._tls)
         self._finder = ServerFinder(queries, greeter, reading.control, request.seconds)
+        self._clients = unique(given_first(request.servers, client_addresses(files, address_map)))
         self._routes = route_addresses(files, address_map)
         self._has_plain_routes = _has_only_plain_routes(self._configs)
         self._may_lack_nodes = _may_have_more_nodes(self._configs)
@@ -160,20 +161,13 @@ class _Network:
     def begin(self, signers: Signers) -> None:
         """Start the queries to all known client, route, UI and WebSocket ports, without waiting for them.
 
-        The cluster may have more nodes than those whose files were read. Without the system account, these are searched
-        at the addresses that the servers advertise in their greetings. ``signers`` are the seeds that sign users for a
-        login.
+        ``signers`` are the seeds that sign users for a login.
         """
-        clients = unique(given_first(self._request.servers, client_addresses(self._files, self._address_map)))
-        self._begin_client_greetings(clients)
+        self._begin_client_greetings(self._clients)
         self._begin_route_probes()
-        # the system account reaches every server through the routes, so it needs no further addresses
-        may_have_system_account = self._request.credentials is not None or signers.system is not None
-        if self._may_lack_nodes and not may_have_system_account:
-            self._follow_advertised(clients or default_addresses(self._files, self._address_map))
         self._tasks.begin("servers", self._query_servers(signers))
         self._begin_ui_queries()
-        self._begin_certificate_queries(clients)
+        self._begin_certificate_queries(self._clients)
 
     def _begin_client_greetings(self, clients: Iterable[Address]) -> None:
         """Have the server finder greet the known client ports, and try the default addresses as guesses."""
@@ -314,7 +308,7 @@ class _Network:
     async def _find_peer_client_port(self, host: str, port: int) -> None:
         """Find the client port of the server at a route address, and pass it to the server finder.
 
-        The route's greeting advertises that port. Without it, the guess is the client port of the first known node.
+        The route's greeting advertises its client addresses. Another guess is the client port of the first known node.
         """
         if self._address_map.route(host, port) != (host, port):
             return  # the address is in the container network of a node that is already known
@@ -331,12 +325,21 @@ class _Network:
         greeting = await asyncio.shield(probe)  # the probe is shared, so cancelling this search must not cancel it
         if greeting is None:
             return
-        for client_port in _advertised_client_port(greeting) or guessed_ports:
-            self._finder.follow(Address(host, client_port), greeting.server_id)
+        for address in _client_addresses_behind(host, greeting, guessed_ports):
+            await asyncio.shield(self._finder.follow(address, greeting.server_id))
+            if self._finder.has_found(greeting.server_id):
+                return
 
-    def _follow_advertised(self, addresses: Iterable[Address]) -> None:
-        """Start to search for more servers, among the addresses that the servers at ``addresses`` give to clients."""
-        for address in addresses:
+    def _follow_advertised(self) -> None:
+        """Start to search for more servers, among the addresses that the known ones give to clients.
+
+        That finds the nodes that no route names, and those whose names do not resolve here. The system account needs
+        no such search, because it reaches every server through the routes.
+        """
+        given_users = filter(None, (self._request.credentials, *self._request.further_credentials))
+        if not all(user.signs for user in (*given_users, *self._request.repair_credentials)):
+            return  # a password must not go to an address that only a server has named
+        for address in self._clients or default_addresses(self._files, self._address_map):
             self._finder.search(("advertised", address.text), partial(self._follow_advertised_by, address))
 
     async def _follow_advertised_by(self, address: Address) -> None:
@@ -348,24 +351,24 @@ class _Network:
         greet = partial(self._finder.greetings.of, address)
         if_interrupted = partial(unreachable_address, address)
         answers = await self._with_progress(address.who, "connecting", self._request.seconds, greet, if_interrupted)
-        urls_behind_routes = await self._client_urls_behind_routes()
-        if not isinstance(answers.greeting, Seen):
+        urls_by_route = await self._client_urls_behind_routes()
+        # if the files of all nodes in the routes were read, only an address that none of them has can show another node
+        may_find_nodes = self._may_lack_nodes or all(urls_by_route)
+        if not isinstance(answers.greeting, Seen) or not may_find_nodes:
             return
-        for url in answers.greeting.value.connect_urls:
-            if url not in urls_behind_routes and (host_and_port := route_address(url)) is not None:
-                self._finder.follow(Address(*host_and_port))
+        greeting = answers.greeting.value
+        for url in greeting.connect_urls:
+            is_behind_route = any(url in urls for urls in urls_by_route)
+            if not is_behind_route and (host_and_port := route_address(url)) is not None:
+                self._finder.follow(Address(*host_and_port), cluster=greeting.cluster)
 
-    async def _client_urls_behind_routes(self) -> set[str]:
-        """Return the client addresses in the greetings of those route ports that respond quickly."""
+    async def _client_urls_behind_routes(self) -> list[tuple[str, ...]]:
+        """Return the client addresses in the greeting of each route port. A slow port or one with TLS shows none."""
         probes = [self._tasks.begin(("route", route), self._probe_route(*route)) for route in self._routes]
-        if not probes:
-            return set()
-        done, _ = await asyncio.wait(probes, timeout=_ROUTE_WAIT_SECONDS)
-        urls: set[str] = set()
-        for probe in done:
-            if (greeting := probe.result()) is not None:
-                urls.update(greeting.connect_urls)
-        return urls
+        if probes:
+            await asyncio.wait(probes, timeout=_ROUTE_WAIT_SECONDS)
+        greetings = (probe.result() if probe.done() else None for probe in probes)
+        return [greeting.connect_urls if greeting is not None else () for greeting in greetings]
 
     def _known_greeting(self, address: Address) -> Awaitable[ServerAnswers] | None:
         return self._finder.greetings.of(address) if self._tasks.has(("greet", address.text)) else None
@@ -409,6 +412,7 @@ class _Network:
         has_seeds = signers != Signers()
         has_login = bool(given_users or request.repair_credentials) or has_seeds
         if not has_login and not any(node.has_monitoring_port for node in self._files):
+            self._follow_advertised()
             greetings = [answers async for answers in self._finder.results()]
             self.observations += greetings
             return
@@ -423,6 +427,7 @@ class _Network:
             self._reading,
             request.seconds,
             self._on_answers,
+            self._follow_advertised,
             request.judging.extensions,
         )
         responses = await query.run(users)

@@ -1,4 +1,4 @@
-"""``--ssh``: the other nodes of a cluster, on the hosts that its routes name."""
+"""``--ssh``: the other nodes of a cluster, on the hosts that its routes name or its servers advertise."""
 
 from __future__ import annotations
 
@@ -30,6 +30,7 @@ from symphony_doctor.sources.discovery.routes import (
     advertised_addresses,
     configured_routes,
     former_routes,
+    hosts_of_advertised_peers,
     read_nats_config,
     route_port,
 )
@@ -43,6 +44,9 @@ from symphony_doctor.sources.remote.host import NO_DIRECTORY, SshHost, is_host_n
 from symphony_doctor.sources.remote.ssh_client import ssh_command, ssh_environment, ssh_user_ids
 
 _DEFAULT_PORT: Final = 22
+
+_GREETING_SECONDS: Final = 0.5
+"""Seconds for an advertised address. Servers advertise all their interfaces, also those that drop every packet."""
 
 
 if TYPE_CHECKING:
@@ -96,7 +100,8 @@ async def find_peers(
             # keep the search from visiting the host of a known node again
             await search.note_known(node)
         # visit the hosts of the routes, and then those of their routes. The results collect in `search`
-        await search.follow(routes)
+        _, advertised_peers = await asyncio.gather(search.follow(routes), search.advertised_peers(nodes))
+        await search.visit_unread_servers(advertised_peers)
     # a node whose login has failed is not tried again at once
     peers = sorted(map(_with_retry_delay, search.nodes), key=lambda node: node.place)
     located = {place: tuple(map(_with_retry_delay, host_nodes)) for place, host_nodes in located.items()}
@@ -229,6 +234,29 @@ class _PeerSearch:
         remote_routes = ((host, port) for host, port in routes if host not in LOOPBACK_HOSTS and is_host_name(host))
         ports_by_host = by_key(remote_routes)
         await asyncio.gather(*(self._visit(host, ports) for host, ports in ports_by_host.items()))
+
+    async def advertised_peers(self, nodes: Iterable[NodeDirectory]) -> dict[str, list[str]]:
+        """Return by server name the hosts that the first of some nodes with a known client port advertises."""
+        for node in nodes:
+            config = await self.config_of(node)
+            if config is None or config.client is None or node.container is not None:
+                continue
+            host = (config.client.host or "127.0.0.1") if node.host is None else self._address_of(node)
+            if host is not None:
+                return await hosts_of_advertised_peers(Address(host, config.client.port), _GREETING_SECONDS)
+        return {}
+
+    async def visit_unread_servers(self, hosts_by_server: Mapping[str, Sequence[str]]) -> None:
+        """Visit the hosts of the servers that no route has led to: none names them, or their names do not resolve."""
+        configs = filter(None, self._configs.values())
+        read_servers = {config.server_name.value for config in configs if config.server_name}
+        visits = []
+        for server, addresses in hosts_by_server.items():
+            if server not in read_servers and self._visited.isdisjoint(addresses):
+                # known_hosts and ssh_config are more likely to have the name than the address
+                is_host_of_server = not (await names_and_addresses(server, self._seconds)).isdisjoint(addresses)
+                visits.append((server if is_host_of_server else addresses[0], DEFAULT_ROUTE_PORT))
+        await self.follow(visits)
 
     async def _visit(self, name: str, route_ports: list[int]) -> None:
         """Search the host ``name`` for its nodes, record them, and follow their routes. Each machine is visited once.

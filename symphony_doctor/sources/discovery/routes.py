@@ -149,3 +149,23 @@ async def advertised_addresses(servers: Iterable[Address], seconds: float) -> li
         if isinstance(answer.greeting, Seen):
             urls += answer.greeting.value.connect_urls
     return list(filter(None, map(route_address, urls)))
+
+
+async def hosts_of_advertised_peers(server: Address, seconds: float) -> dict[str, list[str]]:
+    """Return by server name the hosts that a server advertises for the other servers of its cluster.
+
+    A host counts only if such a server greets there, so that a wrong client_advertise leads to no stranger.
+    """
+    own = (await greet(server.host, server.port, Deadline.after(seconds))).greeting
+    if not isinstance(own, Seen):
+        return {}
+    # a server lists its own address first. If that is a load balancer's, it does not lead to the host of a peer
+    _, *urls = own.value.connect_urls or ("",)
+    addresses = list(filter(None, map(route_address, urls)))
+    answers = await asyncio.gather(*(greet(*address, Deadline.after(seconds)) for address in addresses))
+    hosts_by_server: dict[str, list[str]] = {}
+    for (host, _), answer in zip(addresses, answers, strict=True):
+        peer = answer.greeting.value if isinstance(answer.greeting, Seen) else None
+        if peer is not None and peer.cluster == own.value.cluster and peer.server_id != own.value.server_id:
+            hosts_by_server.setdefault(peer.server_name, []).append(host)
+    return hosts_by_server

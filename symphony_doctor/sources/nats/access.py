@@ -67,6 +67,8 @@ class ServerQuery(Struct, frozen=True):
     reading: QueryContext
     seconds: float
     on_answers: Callable[[ServerAnswers], None]
+    find_more_servers: Callable[[], None]
+    """starts a wider search of the ``finder``, which is needed only without the system account"""
     extensions: tuple[str, ...] = ()
     """the names of the services that the inventory expects"""
 
@@ -80,6 +82,8 @@ class ServerQuery(Struct, frozen=True):
         the operator's credentials, ``symphony`` is a user that the doctor has made for the Symphony account, and
         ``owners`` are credentials for repairs.
         """
+        if not self._system_candidates(users):
+            self.find_more_servers()
         async with TaskGroup() as tasks:
             symphony_users = [users.symphony] if users.symphony is not None else []
             # this query does not depend on the system account, so it runs meanwhile
@@ -94,6 +98,7 @@ class ServerQuery(Struct, frozen=True):
                 for user in ordinary_users:
                     observations.append(UsedAccess(Means.ACCOUNT_CREDENTIALS, user.label, user.account or ""))
             else:
+                self.find_more_servers()
                 account_users = (*symphony_users, *ordinary_users, *users.owners)
                 queries += self._queries_without_system_account(account_users, observations)
             query_tasks = [tasks.begin(number, query) for number, query in enumerate(queries)]

@@ -34,19 +34,26 @@ class ServerFinder:
         self._running_searches = 0
         self._changed = asyncio.Event()
 
-    def search(self, key: Hashable, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
-        """Start work that may find more addresses. Readers wait for it."""
-        if not self._tasks.has(key):
+    def search(self, key: Hashable, work: Callable[[], Coroutine[Any, Any, None]]) -> asyncio.Task[None]:
+        """Start work that may find more addresses, unless it has begun before. Readers wait for it."""
+        is_new = not self._tasks.has(key)
+        task = self._tasks.begin(key, work())
+        if is_new:
             self._running_searches += 1
-            self._tasks.begin(key, work()).add_done_callback(self._on_search_ended)
+            task.add_done_callback(self._on_search_ended)
+        return task
 
     def ask(self, address: Address) -> None:
         """Read the INFO of a specified or configured address. A failure is a result, too."""
         self.search(("greet", address.text), partial(self._ask, address))
 
-    def follow(self, address: Address, server_id: str = "") -> None:
-        """Try a guessed address. It is a result only if a new server responds, with ``server_id`` if that is set."""
-        self.search(("greet", address.text), partial(self._follow, address, server_id))
+    def follow(self, address: Address, server_id: str = "", cluster: str = "") -> asyncio.Task[None]:
+        """Try a guessed address. It is a result only if a new server responds, with that ID and cluster name if set."""
+        return self.search(("greet", address.text), partial(self._follow, address, server_id, cluster))
+
+    def has_found(self, server_id: str) -> bool:
+        """Tell whether a server has greeted at some address."""
+        return any(result.server_id == server_id for result in self._results)
 
     async def results(self) -> AsyncIterator[ServerAnswers]:
         """Yield the greeting or the failure of each address, until all searches have ended."""
@@ -67,15 +74,18 @@ class ServerFinder:
     async def _ask(self, address: Address) -> None:
         self._add(await self._read_greeting(address, self._seconds))
 
-    async def _follow(self, address: Address, server_id: str) -> None:
-        """Read the greeting at a guessed address, and add it if it is from a new server that fits ``server_id``."""
+    async def _follow(self, address: Address, server_id: str, cluster: str) -> None:
+        """Read the greeting at a guessed address, and add it if it is from a new server that is the wanted one."""
         try:
             async with asyncio.timeout(timeout_for_guess(self._seconds)):
                 greeted = await self._read_greeting(address, timeout_for_guess(self._seconds))
         except TimeoutError:
             return  # the failure of a guess is not a result
-        is_wanted_server = greeted.server_id is not None and server_id in {"", greeted.server_id}
-        if is_wanted_server and all(earlier.server_id != greeted.server_id for earlier in self._results):
+        if not isinstance(greeted.greeting, Seen):
+            return
+        greeting = greeted.greeting.value
+        is_wanted_server = server_id in {"", greeting.server_id} and cluster in {"", greeting.cluster}
+        if is_wanted_server and not self.has_found(greeting.server_id):
             self._add(replace(greeted, is_found=True))
 
     async def _read_greeting(self, address: Address, seconds: float) -> ServerAnswers:
