@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from typing import NamedTuple
 
 from symphony_doctor.api import (
@@ -24,6 +25,7 @@ from symphony_doctor.internal_api import (
     format_address,
     host_port,
     node_finding,
+    node_of,
     require,
     route_addresses,
 )
@@ -38,6 +40,15 @@ _Address = tuple[str, int | None]
 
 _UNKNOWN_OWN_ADDRESS = "the node's own address"
 """The expected value in the evidence if the doctor does not know the right address."""
+
+_ROLE_BY_KEY = {"client_advertise": "client", "cluster.advertise": "route", "websocket.advertise": "WebSocket"}
+"""The port that each setting stands for."""
+
+_RECEIVERS = {
+    "client": "Clients that lose their server",
+    "route": "Servers that learn its address from a peer",
+    "WebSocket": "Browsers that lose their server",
+}
 
 
 class _AdvertisedAddress(NamedTuple):
@@ -55,25 +66,111 @@ class _AdvertisedAddress(NamedTuple):
     explained_by=on_same_node("ID008", "ID009", "ID004", "RT004"),
 )
 def advertise_address(cluster: Cluster) -> Iterator[Finding | Gap]:
-    """A node advertises the client or route address of another node.
+    """A node advertises the address of another node, or a port that has another purpose.
 
     What it means: a server sends its clients the addresses of the other servers. If several nodes advertise one
     address, a client that loses its server cannot connect to another one. The same is true for routes between servers.
+    Nobody can connect to a port that speaks another protocol, such as a client to a route port.
 
-    How it is seen: client_advertise and cluster.advertise in nats.config, or the first of the connect_urls in a
-    server's greeting. The port and the host in the routes show which node the address belongs to.
+    How it is seen: client_advertise, cluster.advertise and websocket.advertise in nats.config, or the first of the
+    connect_urls in a server's greeting. The port and the host in the routes show which node the address belongs to.
+    It is compared with the client, route, WebSocket, monitoring and UI ports of the nodes on that host.
 
-    What else it could be: nothing. All nodes may advertise the address of a load balancer to clients.
+    What else it could be: nothing. All nodes may advertise the address of a load balancer to clients, with any port.
 
-    By hand: set client_advertise or cluster.advertise to the node's own address, and restart the node. Without this
-    setting a server advertises the addresses that it listens on.
+    By hand: set the advertised address to the node's own, and restart the node. Without this setting a server
+    advertises the addresses that it listens on.
 
     Verify: the greeting of each server (`nc HOST PORT`) lists the addresses of all nodes in connect_urls.
     """
     # this only yields a gap for each node whose settings are unknown
-    yield from require(cluster, lambda node: node.configured("client_advertise", "cluster.advertise"))
+    yield from require(cluster, lambda node: node.configured(*_ROLE_BY_KEY))
+    yield from _check_port_roles(cluster)
     yield from _check_client_addresses(cluster)
     yield from _check_route_addresses(cluster)
+
+
+def _check_port_roles(cluster: Cluster) -> Iterator[Finding]:
+    """Yield a finding for each address that leads to a port of a node with another role than the advertised one."""
+    for key, role in _ROLE_BY_KEY.items():
+        written = {node.name: address for node in cluster.nodes if (address := _written_address(node, key))}
+        # an address without a port gets the right one from the server
+        addresses = {name: _parse_address(address.text, None) for name, address in written.items()}
+        # a host that other nodes advertise too can be a load balancer, which has its own ports
+        uses_of_host = Counter(host for host, _ in addresses.values())
+        for name, (host, port) in addresses.items():
+            node = node_of(cluster, name)
+            on_host = [other for other in cluster.nodes if host in _own_hosts(cluster, other)]
+            # a public name is the node's own if the other nodes have other ones, or if it begins with the server name
+            is_individual = len(addresses) > 1 or (cluster.size > 1 and host.startswith(f"{node.peer_name.lower()}."))
+            if not on_host and is_individual and uses_of_host[host] == 1:
+                on_host = [node]
+            owners = _nodes_by_role_of_port(cluster, on_host, port)
+            if owners and role not in owners:
+                own_hosts = [host] if node in on_host else _own_hosts(cluster, node)
+                own_port = _ports_by_role(cluster, node).get(role)
+                expected = _address_to_advertise(tuple((own_host, own_port) for own_host in own_hosts))
+                entry = EvidenceEntry(name, written[name].where, expected, written[name].text)
+                yield _wrong_role_finding(key, entry, *owners.popitem())
+
+
+def _written_address(node: Node, key: str) -> _AdvertisedAddress | None:
+    """Return an advertised address in a node's nats.config. Without that file, its server shows the one for clients."""
+    if isinstance(node.nats_config, Seen):
+        block = node.nats_config.value.cluster
+        if key == "cluster.advertise":
+            # this key has a second spelling, which the block resolves
+            located = block.advertise if block is not None else None
+            return None if located is None else _AdvertisedAddress(located.value, located.where)
+        setting = setting_of(node, key)
+        return None if setting is None or setting.secret else _AdvertisedAddress(setting.shown, setting.where)
+    if key != "client_advertise":
+        return None
+    if isinstance(node.server, Seen):
+        return _AdvertisedAddress(format_address(node.server.value.client_host, node.server.value.client_port), "VARZ")
+    return _advertised_client_address(node)
+
+
+def _nodes_by_role_of_port(cluster: Cluster, nodes: list[Node], port: int | None) -> dict[str, str]:
+    """Return for each role in which one of some nodes uses a port, the name of that node."""
+    owners: dict[str, str] = {}
+    for node in nodes:
+        owners |= {role: node.name for role, number in _ports_by_role(cluster, node).items() if number == port}
+    return owners
+
+
+def _ports_by_role(cluster: Cluster, node: Node) -> dict[str, int]:
+    """Return the ports that a node is known to have, from its files or else from the connections to it."""
+    ports: dict[str, int | None] = {}
+    # VARZ has only the advertised client port
+    if isinstance(node.nats_config, Seen) or node.client_url is not None:
+        ports["client"] = _client_port(node)
+    if isinstance(node.nats_config, Seen):
+        config = node.nats_config.value
+        route = config.cluster.listen if config.cluster is not None else None
+        listeners = {"route": route, "WebSocket": config.websocket, "monitoring": config.monitoring}
+        ports |= {role: listener.port for role, listener in listeners.items() if listener is not None}
+    elif isinstance(node.server, Seen):
+        ports["route"] = node.server.value.cluster_port
+    elif addresses := route_addresses(cluster, node.name):
+        _, ports["route"] = _parse_address(addresses[0], None)
+    if isinstance(node.symphony_config, Seen):
+        ports["UI"] = node.symphony_config.value.ui_port
+    return {role: number for role, number in ports.items() if number}
+
+
+def _wrong_role_finding(key: str, entry: EvidenceEntry, actual_role: str, owner: str) -> Finding:
+    """Return the finding that the setting ``key`` of a node leads to the port of ``owner`` with another role."""
+    node = entry.source
+    role = _ROLE_BY_KEY[key]
+    port = f"its {actual_role} port" if owner == node else f"the {actual_role} port of {owner}"
+    return node_finding(
+        title=f"{node} advertises {port} as its {role} port",
+        detail=f"{key} is {entry.actual}. {_RECEIVERS[role]} cannot connect to {node} there.",
+        subject=Subject("setting", f"{node}/{key}"),
+        evidence=entry,
+        remedies=_advertise_own_address_remedy(key, [entry]),
+    )
 
 
 def _check_client_addresses(cluster: Cluster) -> Iterator[Finding]:

@@ -7,10 +7,11 @@ from msgspec.structs import replace
 
 from symphony_doctor.api import PathSource
 from symphony_doctor.model.cluster import Cluster
-from symphony_doctor.model.configuration import Listen, Setting
+from symphony_doctor.model.configuration import Listen, MonitoringListen, Setting
 from symphony_doctor.model.evidence import NOT_ASKED, Seen
 from symphony_doctor.model.identity import Located
 from symphony_doctor.model.server import RouteConnection
+from symphony_doctor.model.steps import Edit
 from symphony_doctor.testing import changed, healthy, judge
 
 from .judging import found, only, silent
@@ -144,3 +145,69 @@ def test_ui004_fault_addresses_inside_containers(own: str) -> None:
 def test_ui004_near_miss_addresses_that_may_work(cluster: Cluster) -> None:
     """The routes or the doctor use the advertised addresses, or the routes show nothing."""
     assert not judge("UI004", cluster).findings
+
+
+def with_setting(cluster: Cluster, name: str, key: str, address: str) -> Cluster:
+    """Give a node a port of each role, and let it advertise an address."""
+    node = cluster.node(name)
+    config = node.nats_config.get()
+    block = replace(config.cluster, listen=Listen(None, 6222, "nats.config:7:3"))
+    if key == "cluster.advertise":
+        block = replace(block, advertise=Located(address, "nats.config:8:3"))
+    config = replace(
+        config,
+        cluster=block,
+        websocket=Listen(None, 9222, "nats.config:5:3"),
+        monitoring=MonitoringListen(None, 8222, has_tls=False, base_path=""),
+        settings=(*config.settings, Setting(tuple(key.split(".")), address, "nats.config:3:1")),
+    )
+    symphony = Seen(replace(node.symphony_config.get(), ui_port=8443), "symphony.config")
+    return changed(cluster, name, nats_config=Seen(config, "nats.config"), symphony_config=symphony)
+
+
+@pytest.mark.parametrize(
+    ("key", "address", "title", "correct"),
+    [
+        ("client_advertise", "node2:6222", "its route port as its client port", "node2:4222"),
+        ("client_advertise", "node2:8222", "its monitoring port as its client port", "node2:4222"),
+        (
+            "client_advertise",
+            "node2.example.com:9222",
+            "its WebSocket port as its client port",
+            "node2.example.com:4222",
+        ),
+        ("cluster.advertise", "node2:4222", "its client port as its route port", "node2:6222"),
+        ("cluster.advertise", "node1:4222", "the client port of node1 as its route port", "node2:6222"),
+        ("websocket.advertise", "node2:8443", "its UI port as its WebSocket port", "node2:9222"),
+    ],
+)
+def test_cf012_fault_a_port_of_another_role(key: str, address: str, title: str, correct: str) -> None:
+    """An advertised address leads to a port that a node has for another purpose."""
+    finding = only("CF012", with_setting(healthy(), "node2", key, address))
+    assert finding.title == f"node2 advertises {title}"
+    assert [step.change.value for step in finding.remedies[0].procedure if isinstance(step, Edit)] == [correct]
+
+
+def test_cf012_fault_only_the_server_shows_its_route_port_as_the_client_port() -> None:
+    """Without nats.config, VARZ has the advertised address and the route port."""
+    cluster = healthy()
+    server = replace(cluster.node("node2").server.get(), client_host="node2", client_port=6222, cluster_port=6222)
+    cluster = changed(cluster, "node2", nats_config=NOT_ASKED, client_url=None, server=Seen(server, "VARZ"))
+    assert only("CF012", cluster).title == "node2 advertises its route port as its client port"
+
+
+@pytest.mark.parametrize(
+    ("key", "address"),
+    [
+        ("websocket.advertise", "symphony.example.com:8443"),
+        ("client_advertise", "{node}:14222"),
+        ("cluster.advertise", "{node}"),
+    ],
+    ids=["a load balancer with the number of the UI port", "a forwarded port", "no port"],
+)
+def test_cf012_near_miss_a_port_that_no_node_has_for_another_role(key: str, address: str) -> None:
+    """A load balancer or a forwarded port can have any number."""
+    cluster = healthy()
+    for node in cluster.nodes:
+        cluster = with_setting(cluster, node.name, key, address.format(node=node.name))
+    assert silent("CF012", cluster)
