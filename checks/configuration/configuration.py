@@ -71,6 +71,7 @@ from ..common.wording import listing, verb
 from ..remedies.commands import RESTART, copy_key, edit, restart, set_key
 from ..remedies.identities import ADAPT_COPY
 from ..remedies.lost_machines import replace_machines
+from ..remedies.names import replace_refused_name
 from ..remedies.starting import lacks_store_key
 from ..remedies.unloaded_edits import load_or_revert
 from .deliberate import first_lacking
@@ -180,6 +181,10 @@ def _invalid_setting_finding(cluster: Cluster, node: Node, problem: ConfigProble
     reason = f"{problem.where}: {message}"
     lacking = _lacking_settings(cluster, node)
     finding = _unusable_file_finding(node, "nats.config", problem.where, reason, is_parsed=True, lacks=lacking)
+    name = node.nats_config.get().server_name
+    is_about_name = name is not None and name.where == problem.where
+    if is_about_name and (rename := replace_refused_name(cluster, node)):
+        finding = replace(finding, remedies=(rename,))
     return replace(finding, subject=_subject_of_setting(node, problem)) if problem.key else finding
 
 

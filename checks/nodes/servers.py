@@ -29,7 +29,7 @@ from symphony_doctor.api import (
     on_each,
     plural,
 )
-from symphony_doctor.internal_api import namespace_of, node_finding, one_sample, require
+from symphony_doctor.internal_api import namespace_of, node_finding, one_sample, require, server_versions
 
 from ..common.causes import DIVIDED, LESS_REDUNDANT, SLOW_SERVER, STORE_FAILS, STORE_OUTDATED, anywhere, on_same_node
 from ..common.clocks import THIS_MACHINE, ClockOffset, find_wrong_clocks, gaps_during_elections
@@ -219,8 +219,18 @@ def version_skew(cluster: Cluster) -> Iterator[Finding | Gap]:
             (LIST_SERVERS, wait_for_all_checks),
             Risk.DISRUPTIVE,
             restarts_by_hand=older_nodes,
+            preconditions=_renames_before_upgrade(cluster, older_nodes, newest),
         ),
     )
+
+
+def _renames_before_upgrade(cluster: Cluster, nodes: tuple[str, ...], version: str) -> tuple[str, ...]:
+    """Return a warning if some of the ``nodes`` have a server name with which ``version`` does not start."""
+    with_space = [node.name for node in cluster.nodes if node.name in nodes and " " in node.peer_name]
+    if not with_space or version not in server_versions.REFUSES_SPACES_IN_NAMES:
+        return ()
+    refusal = f"{version} refuses the space in the server_name of {listing(with_space)}"
+    return (f"{refusal}. Run the doctor after each upgrade: it has the steps that rename the node",)
 
 
 @check("SV002", name="clock-skew", severity=Severity.WARNING, needs=(Kind.SERVER,), compares=True)

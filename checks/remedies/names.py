@@ -1,4 +1,4 @@
-"""The remedy for a server that has no name, or that of another server."""
+"""The remedy for a server that has no name, that of another server, or one that it refuses."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from symphony_doctor.api import (
     Missing,
     MoveAside,
     Node,
+    Operation,
     Prediction,
     Remedy,
     Restart,
@@ -18,8 +19,18 @@ from symphony_doctor.api import (
     Seen,
     SettingChange,
     StreamKey,
+    on_each,
+    peer_id,
 )
-from symphony_doctor.internal_api import SECOND_COPIES, effective, node_of, second_copies
+from symphony_doctor.internal_api import (
+    SECOND_COPIES,
+    OnlyCopy,
+    effective,
+    lost_with,
+    meta_peers,
+    node_of,
+    second_copies,
+)
 
 from ..common.former_names import former_name
 from ..common.unread import find_out
@@ -53,6 +64,39 @@ def name_server(cluster: Cluster, node: str) -> Remedy:
     # under its former name the server keeps its replicas, so the restart is exempt from the prediction of losses
     commands = tuple(replace(step, is_prepared=True) if isinstance(step, Restart) else step for step in remedy.commands)
     return replace(remedy, commands=commands)
+
+
+def replace_refused_name(cluster: Cluster, node: Node) -> Remedy | None:
+    """Return the remedy for a peer whose server refuses its name, as one with a space from 2.11 on; else ``None``.
+
+    Under another name the server is a new peer: it deletes its replicas, and the old peer counts until it is removed.
+    So the steps are given only for a stopped node, and only while all others run and have its data. `fix` does not
+    apply them, because the start cannot be undone.
+    """
+    old_name = node.peer_name
+    new_name = "-".join(old_name.split())
+    if new_name == old_name or peer_id(old_name) not in meta_peers(cluster):
+        return None
+    remove_old_peer = f"Run the doctor again. A new name is a new peer, so the old peer {old_name} must be removed"
+    others = [other for other in cluster.nodes if other is not node]
+    risks = lost_with(cluster, Operation.REPLACE, (node.name,))
+    if risks or not node.is_down or not all(other.is_up and other.peer_name != new_name for other in others):
+        losses = [risk.words for risk in risks if isinstance(risk, OnlyCopy)]
+        return Remedy(
+            f"Run {node.name} with nats-server 2.10 until all nodes are up, and the others have copies of all its data",
+            (),
+            preconditions=("Do not change server_name before that: the server would delete its replicas",),
+            follow_ups=("Stop it, set a server_name without spaces, and start it", remove_old_peer),
+            costs=(f"A new name would now lose {listing(losses, 3)}",) if losses else (),
+        )
+    rename = edit_file("nats.config", SettingChange("server_name", "set", new_name))
+    return Remedy(
+        f"Set server_name to {new_name} on {node.name}, and start it",
+        on_each((node.name,), rename, PREPARED_START),
+        Risk.DISRUPTIVE,
+        follow_ups=(remove_old_peer,),
+        costs=("It deletes its replicas, and gets them from the other nodes once the old peer is removed",),
+    )
 
 
 def _set_free_name(cluster: Cluster, node: str) -> Remedy:

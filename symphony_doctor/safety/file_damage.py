@@ -255,7 +255,8 @@ def _paths_with_blocks(settings: Iterable[Setting]) -> set[KeyPath]:
 def _refused_lines(node: Node, config: NatsConfig, model: NatsConfig) -> Iterator[int]:
     """Yield the line numbers of the first setting that prevents a start, if the peer's file ``model`` can fix it."""
     problem = first_problem(node, config)
-    if problem is None:
+    # a setting that only newer servers refuse was written on purpose, and the peers probably have it too
+    if problem is None or problem.since:
         return
     line = _line_of(problem.where)
     settings_on_line = [setting for setting in config.settings if _line_of(setting.where) == line]

@@ -9,8 +9,10 @@ import pytest
 from symphony_doctor.changes.repairs.actions.procedure import parameters_of, procedure
 from symphony_doctor.model.cluster import Cluster, HeldStream, Kind
 from symphony_doctor.model.command import Command, Operation
-from symphony_doctor.model.evidence import Evidence, EvidenceState, Missing, Seen
+from symphony_doctor.model.configuration import ConfigProblem
+from symphony_doctor.model.evidence import NOT_ASKED, Evidence, EvidenceState, Missing, Seen
 from symphony_doctor.model.finding import EvidenceEntry, Remedy, Subject
+from symphony_doctor.model.identity import Located
 from symphony_doctor.model.jetstream import Assignment, MetaStore
 from symphony_doctor.model.raft import peer_id
 from symphony_doctor.model.rebuild import RebuildPart
@@ -18,11 +20,12 @@ from symphony_doctor.model.steps import DeriveConfiguration, MoveAside, Start, S
 from symphony_doctor.remedies import rebuild
 from symphony_doctor.safety.prediction import Danger, Prediction
 from symphony_doctor.safety.refusal import refusal_of_forecast
-from symphony_doctor.testing import changed, healthy, replace, without
+from symphony_doctor.testing import SYSTEM, changed, healthy, replace, without
 from symphony_doctor.testing.parts import log
 
 from .judging import found, only, silent, skipped
 from .links import node_of
+from .node_data import down, holding, single
 from .trees import Tree
 
 
@@ -315,3 +318,34 @@ def test_rt004_each_node_gets_its_own_name_back_if_all_have_that_of_one() -> Non
         cluster = changed(cluster, name, server_name=Seen("node1", "VARZ"))
     names = {finding.nodes: dict(finding.remedies[0].parameters)["value"] for finding in found("RT004", cluster)}
     assert names == {("node1", "node2"): "node2", ("node1", "node3"): "node3"}
+
+
+def refusing_its_name(*streams: Assignment) -> Cluster:
+    """Let the stopped node3 be the peer "Symphony 3", with a nats.config that its upgraded server refuses."""
+    cluster = healthy()
+    config = cluster.node("node3").nats_config.get()
+    name = Located("Symphony 3", "nats.config:1:14")
+    problem = ConfigProblem(name.where, "server_name: a name must not contain spaces", since="2.11")
+    config = Seen(replace(config, server_name=name, problems=(problem,)), "nats.config")
+    cluster = changed(cluster, "node3", nats_config=config, server_name=Seen(name.value, name.where), version=NOT_ASKED)
+    state = Seen(MetaStore(SYSTEM, 3, tuple(map(peer_id, ("node1", "node2", name.value))), 40, streams), "storage")
+    for node in cluster.nodes:
+        cluster = changed(cluster, node.name, store=Seen(replace(node.store.get(), meta=state), "storage"))
+    return down(cluster, "node3")
+
+
+def test_a_name_with_a_space_is_replaced_and_its_old_peer_removed() -> None:
+    (remedy,) = only("CF001", refusing_its_name()).remedies
+    assert remedy.title == "Set server_name to Symphony-3 on node3, and start it"
+    assert "the old peer Symphony 3 must be removed" in remedy.follow_ups[0]
+
+
+@pytest.mark.parametrize(
+    "cluster",
+    [holding(refusing_its_name(single("Symphony 3")), "node3", "ORDERS"), down(refusing_its_name(), "node2")],
+    ids=["it has an only copy", "another node is down"],
+)
+def test_a_name_with_a_space_stays_while_a_new_one_would_do_harm(cluster: Cluster) -> None:
+    (remedy,) = only("CF001", cluster).remedies
+    assert remedy.title.startswith("Run node3 with nats-server 2.10")
+    assert not remedy.procedure
