@@ -49,7 +49,7 @@ from symphony_doctor.model.keys import has_system_key
 from symphony_doctor.model.kubernetes import FILE_FIELDS, READINESS_FIELDS, GoverningService, Rollout, StatefulSet
 from symphony_doctor.model.last_start import Acceptance, acceptance, last_good_start
 from symphony_doctor.model.listeners import ALL_INTERFACES, DEFAULT_UI_PORT
-from symphony_doctor.model.log import INTERNAL_CLIENT_CLOSED, QUOTA, ROUTE_ENDED, SLOW_CLIENT, failed_path
+from symphony_doctor.model.log import INTERNAL_CLIENT_CLOSED, QUOTA, ROUTE_ENDED, SLOW_CLIENT, START_FAILED, failed_path
 from symphony_doctor.model.log_history import EntryKind
 from symphony_doctor.model.logins import NEW_CREDENTIALS, login_fault
 from symphony_doctor.model.lookup import (
@@ -246,6 +246,7 @@ __all__ = [
     "SAME_IN_CHART",
     "SECOND_COPIES",
     "SLOW_CLIENT",
+    "START_FAILED",
     "UNFINISHED_COPY",
     "Acceptance",
     "Blocker",

@@ -16,6 +16,7 @@ from symphony_doctor.api import (
     Gap,
     Iterator,
     Kind,
+    LogKind,
     Missing,
     Node,
     Prediction,
@@ -33,10 +34,11 @@ from symphony_doctor.api import (
     plural,
     quorum_of,
 )
-from symphony_doctor.internal_api import DataPlacement, items_of, node_finding, node_of, require
+from symphony_doctor.internal_api import START_FAILED, DataPlacement, items_of, node_finding, node_of, require
 
 from ..common.causes import AT_RISK, anywhere, on_same_node
 from ..common.failure_causes import fatal_line, outdated_fatal_line, start_obstacle
+from ..common.ongoing_complaints import events_of
 from ..common.pods import has_no_pod
 from ..common.route_targets import host_of
 from ..common.streams import PAIR
@@ -401,13 +403,24 @@ def _describe_logs(cluster: Cluster, down: tuple[str, ...], fatal_lines: dict[st
         # a fatal line is outdated if its cause has been removed since
         if outdated_line := outdated_fatal_line(node):
             sentences.append(f"{node.name} stopped with: {outdated_line.text}. The cause seems to be gone.")
-        if _was_shut_down_cleanly(node):
+        if failure := _failed_start(node):
+            sentences.append(f"systemd did not start {node.name}: {failure.rstrip('.')}.")
+        elif _was_shut_down_cleanly(node):
             shut_down.append(node.name)
     sentences += (f"{node.name} is loading {list_loading(node.loading)}." for node in down_nodes if node.loading)
     if shut_down:
         logs_end = verb(len(shut_down), f"log of {listing(shut_down)} ends", f"logs of {listing(shut_down)} end")
         sentences.append(f"The {logs_end} with a clean shutdown.")
     return sentences
+
+
+def _failed_start(node: Node) -> str:
+    """Return why systemd has not started a node since its server's last run; empty if the log has no such line."""
+    events = [event for event in events_of(items_of(node.log), LogKind.OTHER) if event.about == START_FAILED]
+    # one attempt logs its reason, and then that a process has exited
+    latest = max((event.last_at or 0.0 for event in events), default=0.0)
+    last_attempt = [event for event in events if (event.last_at or 0.0) > latest - 1]
+    return min(last_attempt, key=lambda event: event.last_at or 0.0).text if last_attempt else ""
 
 
 def _was_shut_down_cleanly(node: Node) -> bool:

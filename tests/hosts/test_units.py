@@ -97,7 +97,9 @@ def test_a_unit_that_depends_on_the_node_runs_again_after_its_stop(lab):
 def test_a_node_starts_although_failures_have_used_up_its_start_limit(lab):
     edit_unit(lab, "1i[Unit]\\nStartLimitIntervalSec=600\\nStartLimitBurst=2\n$aExecStartPre=test ! -e /broken")
     lab["node2"].sh("touch /broken; for _ in 1 2 3; do systemctl restart symphony || :; done; rm /broken")
-    assert "systemctl reset-failed symphony" in lab["node1"].doctor("run --ssh -v").out
+    screen = " ".join(lab["node1"].doctor("run --ssh -v").out.split())
+    assert "systemd did not start node2" in screen
+    assert "systemctl reset-failed symphony" in screen
     repair(lab)
 
 

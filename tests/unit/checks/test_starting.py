@@ -176,6 +176,19 @@ def test_an_orderly_shutdown_is_told() -> None:
     assert "clean shutdown" in finding.detail
 
 
+def test_the_reason_of_systemd_follows_an_orderly_shutdown() -> None:
+    """The restart has stopped the server, and systemd has failed before the next one ran."""
+    prefix = "2026-12-17T10:00:0{}+00:00 node2 "
+    lines = (
+        prefix.format("0.500") + "symphony[7]: [7] 2026/12/17 10:00:00.5 [INF] Initiating Shutdown...",
+        prefix.format("1.000") + "(true)[8]: symphony.service: Failed at step GROUP spawning true: No such process",
+        prefix.format("1.010") + "systemd[1]: symphony.service: Control process exited, code=exited, status=216/GROUP",
+    )
+    finding = only("QU002", down("".join(f"{line}\n" for line in lines)))
+    assert "Failed at step GROUP" in finding.detail
+    assert "clean shutdown" not in finding.detail
+
+
 def test_a_disk_that_is_full_is_one_finding() -> None:
     """The node that is down has it as its reason; the check on disks does not repeat it."""
     cluster = down(FATAL.format(f"{JETSTREAM}write {STORE}/meta.inf.tmp: no space left on device"))
