@@ -133,9 +133,11 @@ class Harm:
 
         applied_by_id = {applied.outcome.planned.id: applied for applied in self.blamed}
         steps = [applied.outcome.planned for applied in self.blamed]
-        lines: list[RollbackLine] = []
+        journaled = self._repairs.journaled(steps)
+        journaled_ids = {planned.id for planned, _, _ in journaled}
+        lines = [_stays(step, "it has recorded no former state") for step in steps if step.id not in journaled_ids]
         async with self._repairs.access_to(steps):
-            for planned, last, began in self._repairs.journaled(steps):
+            for planned, last, began in journaled:
                 if last.phase == journals.FAILED:
                     self._unfinished_ids.add(planned.id)
                 take_back = self._restore_files if planned.step.action == PROCEDURE else self._undo_action

@@ -287,6 +287,9 @@ class RepairRun:
         reason = str(error.cause) if isinstance(error, PlanFailed) else f"{error}."
         self._display.close(session.report, (), is_aborted=True)
         session.dialogue.notify("\n".join((reason, *way_back)))
+        # an undo or a rollback only launches its nodes
+        if session.launches.starting:
+            await session.wait_for(lambda _: not session.launches.starting, SETTLE_SECONDS)
         if self._harm is not None:
             self._harm.record()
         # the diagnosis reads that record, and omits the elections after the way back
