@@ -142,6 +142,7 @@ from symphony_doctor.safety.rollouts import with_rollout_costs
 from symphony_doctor.safety.scaled_down import DroppedPod, dropped_pods, kubectl_scale_arguments, replicas_with
 from symphony_doctor.safety.scaling import is_single_by_rule
 from symphony_doctor.safety.second_copies import second_copies
+from symphony_doctor.safety.separation import separated_nodes
 from symphony_doctor.safety.store_damage import GROUP_NAME, StoreDamage, StoreDamages
 from symphony_doctor.safety.system_account_restart import replicas_with_gaps, uncompared_replicas
 from symphony_doctor.safety.tls_nodes import with_wrong_name
@@ -384,6 +385,7 @@ __all__ = [
     "runs_without_server",
     "second_copies",
     "selects_all",
+    "separated_nodes",
     "server_name_of",
     "server_versions",
     "setting_values",

@@ -34,7 +34,17 @@ from symphony_doctor.api import (
     plural,
     quorum_of,
 )
-from symphony_doctor.internal_api import START_FAILED, DataPlacement, items_of, node_finding, node_of, require
+from symphony_doctor.internal_api import (
+    START_FAILED,
+    Blocker,
+    DataPlacement,
+    is_host_unreachable,
+    items_of,
+    node_finding,
+    node_of,
+    require,
+    separated_nodes,
+)
 
 from ..common.causes import AT_RISK, anywhere, on_same_node
 from ..common.failure_causes import fatal_line, outdated_fatal_line, start_obstacle
@@ -66,11 +76,12 @@ _EXPLAINED = (*(cause for cause in AT_RISK if cause.code != "DL003"), *_CANNOT_S
     affects_requests=RequestEffect.LIKELY,
 )
 def quorum_lost(cluster: Cluster) -> Iterator[Finding | Gap]:
-    """Less than a majority of the nodes is up: JetStream refuses writes.
+    """Less than a majority of the nodes is up and connected: JetStream refuses writes.
 
     What it means: 'the internal data store requires a majority quorum before it can accept operations (2 of
     3 nodes, or 3 of 5)' (specification, Start the cluster). The servers count the peers of the meta group. A node
-    that was removed from the routes is still a peer until it is removed from the meta group too.
+    that was removed from the routes is still a peer until it is removed from the meta group too. A node
+    that runs does not count if it has no route to the others, or no JetStream.
 
     How it is seen: a node is up if its server responds or another server has a route to it; it is down if neither its
     client port nor its route port responds, while another server of the cluster does. Servers still list a route for
@@ -86,6 +97,7 @@ def quorum_lost(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     By hand: start the nodes that are down. Do not remove them from the meta group and do not delete anything: they may
     have the only copy of the data. If their machines are lost, use `symphony-doctor join --replace`.
+    If a running node is outside the cluster, repair it first: that needs none of the nodes that are down.
 
     Verify: `nats server list` shows a majority, and `nats server report jetstream` a leader.
     """
@@ -93,6 +105,8 @@ def quorum_lost(cluster: Cluster) -> Iterator[Finding | Gap]:
     down = _down_nodes(running)
     quorum = quorum_of(cluster)
     up_count = quorum.votes(quorum.members - {*down})
+    if separated := separated_nodes(cluster):
+        yield _separation_finding(cluster, running, sorted(separated))
     if not down or up_count >= quorum.needed:
         return
     # a node whose state is unknown was counted as up
@@ -111,6 +125,31 @@ def quorum_lost(cluster: Cluster) -> Iterator[Finding | Gap]:
     can_go_on_without = up_count > 0 and is_count_exact and not quorum.remote
     last_resorts = _without_quorum(cluster, up_count) if can_go_on_without else ()
     yield _outage_finding(cluster, running, down, title, detail, *last_resorts)
+
+
+def _separation_finding(cluster: Cluster, running: dict[str, Seen[Running]], separated: list[str]) -> Finding:
+    """Return the finding that enough nodes are up for a quorum, but the ``separated`` ones take no part in it."""
+    down = _down_nodes(running)
+    outside = f"{listing(separated)} {verb(len(separated), 'is', 'are')} outside the cluster"
+    if len(down) + len(separated) == cluster.size:
+        outside = "the other nodes are not connected"
+    finding = _outage_finding(
+        cluster,
+        running,
+        down,
+        title=f"Quorum is lost: {_describe_down(cluster, down)}, and {outside}",
+        detail=f"Writes that need a quorum have stopped. Enough nodes are up for one, even without {listing(down)}.",
+    )
+    # a node that is only stopped is the quickest way back to a quorum
+    if not all(is_host_unreachable(cluster, node_of(cluster, name)) for name in down):
+        return finding
+    rejoin = Remedy(
+        f"Bring {listing(separated)} back into the cluster",
+        (),
+        blockers=(Blocker((), frozenset(("", name) for name in separated)),),
+    )
+    last_resorts = (replace(remedy, is_last_resort=True) for remedy in finding.remedies)
+    return replace(finding, remedies=(rejoin, *last_resorts))
 
 
 def _mention_removed_peers(names: list[str]) -> str:
@@ -164,7 +203,7 @@ def quorum_at_risk(cluster: Cluster) -> Iterator[Finding | Gap]:
     down = _down_nodes(running)
     quorum = quorum_of(cluster)
     up_count = quorum.votes(quorum.members - {*down})
-    if down and not gaps and up_count == quorum.needed:
+    if down and not gaps and up_count == quorum.needed and not separated_nodes(cluster):
         # the meta group can have other peers than the nodes, such as a removed one
         voters = "nodes" if quorum.size == cluster.size else "peers"
         yield _outage_finding(
@@ -210,7 +249,7 @@ def node_down(cluster: Cluster) -> Iterator[Finding | Gap]:
     has_spare_node = not_down > quorum.needed
     # QU002 reports a bare majority only if the state of every node is known
     is_unproven_majority = bool(gaps) and not_down == quorum.needed
-    if down and (has_spare_node or is_unproven_majority):
+    if down and (has_spare_node or is_unproven_majority) and not separated_nodes(cluster):
         unknown = f", the state of {len(gaps)} is unknown" if gaps else ""
         # the meta group can have other peers than the nodes, such as a removed one
         voters = "nodes" if quorum.size == cluster.size else "peers"
@@ -311,7 +350,7 @@ def _outage_finding(
     ``detail`` describes the quorum. ``last_resorts`` are listed after the start of the nodes.
     """
     quorum = quorum_of(cluster)
-    has_quorum = quorum.votes(quorum.members - {*down}) >= quorum.needed
+    has_quorum = quorum.votes(quorum.members - {*down}) >= quorum.needed and not separated_nodes(cluster)
     unavailable = Prediction(cluster).unavailable_without(down) if has_quorum else ()
     fatal_lines = _fatal_lines(cluster, down)
     unwritable_stores = _unwritable_stores(cluster, down)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 
 from symphony_doctor.api import Cluster, ConfiguredRoute, Missing, Node, Reason, Remedy, Seen, SettingChange
-from symphony_doctor.internal_api import items_of, node_of, pod_name_of, stateful_set_of
+from symphony_doctor.internal_api import items_of, node_of, pod_name_of, separated_nodes, stateful_set_of
 
 from ..common.route_targets import host_of, route_port, wrong_routes
 from ..common.settings import setting_of
@@ -70,7 +70,13 @@ def _correct_port(cluster: Cluster, route: ConfiguredRoute, nodes: tuple[str, ..
         return None
     if target_port is None or str(target_port) == port:
         return None
-    if _has_probe_failed(route, Reason.REFUSED) and _ports_of_other_nodes(cluster, target) == {port}:
+    # With a node down, each of two nodes is the exception for the other. Only the one that has left may change
+    separated = separated_nodes(cluster)
+    is_route_of_separated_node = separated.issuperset(nodes)
+    if is_route_of_separated_node and target.name in separated:
+        return None
+    is_exception = _has_probe_failed(route, Reason.REFUSED) and _ports_of_other_nodes(cluster, target) == {port}
+    if is_exception and not is_route_of_separated_node:
         return _set_route_port(target, port)
     return _replace_route(nodes, route.address, f"{host}:{target_port}")
 

@@ -25,7 +25,7 @@ from symphony_doctor.api import (
     check,
     groups,
 )
-from symphony_doctor.internal_api import is_refused_login, node_finding, node_of, require
+from symphony_doctor.internal_api import is_refused_login, node_finding, node_of, require, separated_nodes
 
 from ..common.causes import on_same_node
 from ..common.ongoing_complaints import complaints_of_missing_routes, current_logs, ongoing_complaints
@@ -152,6 +152,12 @@ def _difference_finding(
     # the node to copy from: one of the largest group, or None in a tie
     model = node_to_copy_from(difference.groups)
     nodes = differing(difference.groups)
+    # in a tie, the credentials of the nodes that were in the cluster last are right
+    separated = separated_nodes(cluster)
+    main_groups = [group for group in difference.groups if not separated.issuperset(group)]
+    if model is None and len(main_groups) == 1:
+        model = main_groups[0][0]
+        nodes = tuple(name for name in nodes if name not in main_groups[0])
     expected = f"{difference.place} as on {model}" if model else f"the same {difference.place} on all nodes"
     evidence = []
     for name in nodes:

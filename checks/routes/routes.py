@@ -32,7 +32,16 @@ from symphony_doctor.api import (
     known,
     on_each,
 )
-from symphony_doctor.internal_api import is_absent, items_of, namespace_of, node_finding, node_of, one_sample, require
+from symphony_doctor.internal_api import (
+    is_absent,
+    items_of,
+    namespace_of,
+    node_finding,
+    node_of,
+    one_sample,
+    require,
+    separated_nodes,
+)
 
 from ..common.causes import DOWN, anywhere, on_same_node
 from ..common.route_pools import lacks_connections, route_ends
@@ -96,10 +105,15 @@ def _cluster_name_finding(cluster: Cluster, names: dict[str, Seen[str]], nameles
     """Return the finding for the nodes that have a wrong cluster name, or none.
 
     ``names`` has the cluster name in use, by node. The right name is the one in the files of all nodes, else the one
-    that most nodes use. In a tie there is no right name, so all nodes count as misnamed.
+    that most nodes use. In a tie, the separated nodes are misnamed. If that does not decide it, all nodes are.
     """
     name_in_files = _name_in_all_files(cluster)
-    right_name = name_in_files or _most_common(seen.value for seen in names.values())
+    separated = separated_nodes(cluster)
+    right_name = (
+        name_in_files
+        or _most_common(seen.value for seen in names.values())
+        or _most_common(seen.value for node, seen in names.items() if node not in separated)
+    )
     nameless = [node.name for node in nameless_nodes]
     misnamed = [node for node, seen in names.items() if seen.value != right_name]
     nodes = sorted(misnamed + nameless)
@@ -136,7 +150,7 @@ def _cluster_name_evidence(
 def _most_common(names: Iterable[str]) -> str | None:
     """Return the name that occurs more often than any other one; ``None`` in a tie."""
     counts = Counter(names)
-    highest_count = max(counts.values())
+    highest_count = max(counts.values(), default=0)
     winners = [name for name, count in counts.items() if count == highest_count]
     return winners[0] if len(winners) == 1 else None
 

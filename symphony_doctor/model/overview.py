@@ -207,6 +207,8 @@ class Overview(Struct, frozen=True):
     """the last 24 hours; ``None`` if no log was read"""
     may_lack_streams: bool = False
     """a peer did not report, so ``streams`` can lack those that only this peer has"""
+    separated: frozenset[str] = frozenset()
+    """the nodes that are up, but that a fault keeps out of a cluster which needs them for its quorum"""
 
 
 EMPTY = Overview()

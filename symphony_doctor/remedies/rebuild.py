@@ -22,6 +22,7 @@ from symphony_doctor.safety.node_store import held_streams
 from symphony_doctor.safety.only_copies import OnlyCopy, lost_with
 from symphony_doctor.safety.prediction import Danger, PredictedLoss, Prediction
 from symphony_doctor.safety.second_copies import second_copies
+from symphony_doctor.safety.separation import separated_nodes
 from symphony_doctor.safety.unit_faults import blocking_unit_fault
 
 _FROM_FILES: Final = frozenset({Danger.STORE_CHANGE, Danger.RENAME, Danger.SEPARATION})
@@ -105,7 +106,7 @@ def _start_steps(cluster: Cluster, node: Node) -> list[AnyStep]:
 
 def _keeps_running(cluster: Cluster, node: Node) -> bool:
     """Tell whether the files of a node are repaired without a restart."""
-    if is_needed_for_replacement(cluster, node):
+    if is_needed_for_replacement(cluster, node) and node.name not in separated_nodes(cluster):
         # it may not stop before the lost machine is replaced, and that needs its files and restarts it
         return True
     # a server has not loaded TLS files with which it cannot start

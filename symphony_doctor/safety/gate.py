@@ -8,6 +8,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Iterator, Sequence
 from enum import Enum, auto
+from functools import cached_property
 from typing import Final
 
 from msgspec import Struct
@@ -27,6 +28,7 @@ from symphony_doctor.safety.lost_machines import running_nodes_without_routes
 from symphony_doctor.safety.only_copies import PlacedConsumer
 from symphony_doctor.safety.prediction import Danger, PredictedLoss, Prediction
 from symphony_doctor.safety.refusal import describe_risk
+from symphony_doctor.safety.separation import separated_nodes
 from symphony_doctor.safety.stopping import StopEffects, StoppedStream, shared_stores, stopping
 
 _COMMON_START: Final = re.compile("^(The|Data|Unknown)\\b(?!-)")
@@ -202,10 +204,14 @@ class Gate:
         self._stoppings: dict[tuple[str, ...], StopEffects] = {}
         """a cache of the predicted effects, by the names of the nodes that stop together"""
 
-    @property
+    @cached_property
     def _non_voting_nodes(self) -> frozenset[str]:
         """The names of the nodes that are up, but take no part in the meta group."""
-        return absent_members(self.cluster) | running_nodes_without_routes(self.cluster)
+        return absent_members(self.cluster) | running_nodes_without_routes(self.cluster) | self._separated_nodes
+
+    @cached_property
+    def _separated_nodes(self) -> frozenset[str]:
+        return separated_nodes(self.cluster)
 
     @property
     def has_quorum(self) -> bool:
@@ -221,6 +227,9 @@ class Gate:
         """
         out_of_service = {node.name for node in self.cluster.nodes if node.is_down} | self._non_voting_nodes
         out_of_service |= {node.name for node in self.cluster.nodes if _reports_no_route(node)}
+        # a node from which all others are separated is as alone as these
+        if self._separated_nodes and len(self.cluster.nodes) - len(out_of_service) == 1:
+            return False
         if not self.has_quorum:
             out_of_service |= {node.name for node in self.cluster.nodes if blocks_stateful_set(node)}
         return self.cluster.size > 1 and not out_of_service.issuperset(names)

@@ -29,7 +29,7 @@ from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.log import FatalLine
 from symphony_doctor.model.lookup import hangs, node_of, runs_without_server
 from symphony_doctor.model.offers import node_options
-from symphony_doctor.model.report import Report
+from symphony_doctor.model.report import Report, root_id
 from symphony_doctor.model.steps import Goal
 from symphony_doctor.model.unloaded import unloaded_replicas, unloaded_streams
 from symphony_doctor.model.words import first_few, plural
@@ -175,6 +175,8 @@ class Restarter:
         async with self._session.dialogue.waiting(f"for {name}") as wait:
             async for attempt in polling.poll(every=1):
                 diagnosis = await self._diagnose_after_start(name, is_repair=is_repair)
+                if not awaits_replicas:
+                    diagnosis = _without_effects_of_down_nodes(diagnosis, before, name)
                 why_unrecovered = recovery.assess(diagnosis, is_up_enough=is_up_enough)
                 health_error = _health_error(self._session.report, name)
                 if not why_unrecovered:
@@ -544,6 +546,23 @@ def _without_streams_of_later_restarts(diagnosis: Diagnosis, name: str) -> Diagn
             dropped_ids.add(reported.id)
     remaining_findings = tuple(reported for reported in report.findings if reported.id not in dropped_ids)
     return replace(report, findings=remaining_findings), cluster
+
+
+def _without_effects_of_down_nodes(diagnosis: Diagnosis, before: Diagnosis, name: str) -> Diagnosis:
+    """Drop the findings whose root cause is on other nodes that were down ``before`` the restart of the node ``name``.
+
+    They appear when this node brings the quorum back, and no wait cures them.
+    """
+    report, cluster = diagnosis
+    _, cluster_before = before
+    down_nodes = {node.name for node in cluster_before.nodes if node.is_down} - {name}
+    by_id = {reported.id: reported for reported in report.findings}
+    remaining_findings = []
+    for reported in report.findings:
+        nodes_of_cause = by_id[root_id(reported, by_id)].finding.nodes
+        if not nodes_of_cause or not down_nodes.issuperset(nodes_of_cause):
+            remaining_findings.append(reported)
+    return replace(report, findings=tuple(remaining_findings)), cluster
 
 
 def _describe_unmoved(moved: LeaderMoveCounts) -> str:

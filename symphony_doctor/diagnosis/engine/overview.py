@@ -18,6 +18,7 @@ from symphony_doctor.model.lookup import account_name, items_of, leader_views, m
 from symphony_doctor.model.overview import NodeState, NodeView, Overview, RouteState, RouteView, Verified
 from symphony_doctor.model.stored_copy import StoredCopies, StoredCopy, is_named
 from symphony_doctor.model.timeline import DAY, Timeline
+from symphony_doctor.safety.separation import separated_nodes
 
 _IN_MEMORY: Final = Missing.of(Reason.NOT_READ, "a memory stream", "has no files, and no request reads one replica")
 _ELSEWHERE: Final = Missing.of(Reason.NO_DIRECTORY)
@@ -35,6 +36,7 @@ def overview_of(cluster: Cluster) -> Overview:
         backup_at=_backup_at(cluster),
         timeline=_timeline_of_last_day(cluster),
         may_lack_streams=may_lack_streams(cluster),
+        separated=separated_nodes(cluster),
     )
 
 

@@ -62,7 +62,7 @@ def _codes_to_list_before(root: ReportedFinding) -> tuple[str, ...]:
 def _root_codes(report: Report) -> _RootCodes:
     """Return the codes of the errors that a remedy can wait for, by the code and node of each finding that they end.
 
-    An empty node stands for any node.
+    An empty node stands for any node, and an empty code for any root cause on a node.
     """
     by_id = {item.id: item for item in report.findings}
     codes: _RootCodes = {}
@@ -71,6 +71,8 @@ def _root_codes(report: Report) -> _RootCodes:
         if root.severity >= Severity.ERROR and not item.only_waits and not _waits_for_another(root):
             for node in ("", *item.finding.nodes):
                 codes.setdefault((item.code, node), set()).add(root.code)
+            for node in root.finding.nodes:
+                codes.setdefault(("", node), set()).add(root.code)
     return codes
 
 

@@ -51,12 +51,18 @@ def writes_of(report: Report) -> Writes:
     # clients do not write to mirrors
     streams = [stream for stream in report.overview.streams if not stream.is_mirror]
     faults = [reported for reported in (*report.findings, *report.muted) if reported.severity > Severity.INFO]
+    nodes = report.overview.nodes
+    absent_nodes = report.overview.separated | _down_node_names(report)
+    # a leader needs some seconds to notice that, and without the system account no leader is known
+    has_no_majority = bool(report.overview.separated) and 2 * len(absent_nodes) >= len(nodes)
     writable = []
     stopped = []
     for stream in streams:
-        if _is_writable(stream):
+        if has_no_majority and stream.num_replicas == len(nodes):
+            stopped.append(stream)
+        elif _is_writable(stream):
             writable.append(stream)
-        elif _is_stopped(stream, report.overview.nodes):
+        elif _is_stopped(stream, nodes):
             stopped.append(stream)
     if stopped and faults:
         return _failing_writes(stopped, len(writable), len(streams))

@@ -102,13 +102,14 @@ class PlanDisplay:
         """Print a result line for each confirmed step that never ran.
 
         The step counts as left out if the repair ``is_aborted``, if the last ``report`` still has its finding, or if
-        its node is ``awaiting_restart``. Otherwise it was not needed.
+        its node is down or ``awaiting_restart``. Otherwise it was not needed.
         """
+        due_nodes = {*awaiting_restart, *(node.name for node in self._session.cluster.nodes if node.is_down)}
         remaining_ids = {reported.id for reported in report.findings}
         for item in self._confirmed_items:
             if not self._checklist.has(*item.keys) or self._checklist.has_ended(*item.keys):
                 continue
-            is_needed = is_aborted or item.node in awaiting_restart or not remaining_ids.isdisjoint(item.findings)
+            is_needed = is_aborted or item.node in due_nodes or not remaining_ids.isdisjoint(item.findings)
             verdict = StepVerdict.LEFT_OUT if is_needed else StepVerdict.NOT_NEEDED
             self._checklist.tick(ChecklistLine(item.keys, ascii_only(item.title), verdict))
 

@@ -30,6 +30,7 @@ from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.model.steps import ChangeOwner
 from symphony_doctor.safety.empty_voters import empty_voters
 from symphony_doctor.safety.gate import AcceptedRisks, Gate, GateRefusal, RefusalKind
+from symphony_doctor.safety.lost_machines import is_host_unreachable
 from symphony_doctor.safety.rollouts import rollout_after_start
 from symphony_doctor.safety.scaled_down import dropped_pods
 from symphony_doctor.safety.system_account_restart import uncompared_replicas
@@ -169,7 +170,7 @@ class Planner:
         """by name, the nodes that a plan may stop and start"""
 
     def _controllable_nodes(self, services: Mapping[str, str]) -> set[str]:
-        """Return the nodes that a plan may stop and start, which excludes those that the user has declared lost.
+        """Return the nodes that a plan may stop and start, which excludes lost ones and those on unreachable hosts.
 
         A node must be remote, or have a service command: from ``--service``, or in ``services``, by its directory. If
         the options ask for restarts or name a default command, every node qualifies.
@@ -183,7 +184,8 @@ class Planner:
         for node in self.cluster.nodes:
             if may_use_default or services.get(node.directory or ""):
                 names.add(node.name)
-        return names.difference(options.lost)
+        unreachable = (node.name for node in self.cluster.nodes if is_host_unreachable(self.cluster, node))
+        return names.difference(options.lost, unreachable)
 
     def access(self, permits: Collection[Permit]) -> RepairAccess:
         """Return the access that steps have with some permits: to stop nodes and to add keys each need one."""
