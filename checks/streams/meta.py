@@ -337,10 +337,10 @@ def _lost_contact(replica: Replica) -> str:
 
 
 def _listed_on_disk(cluster: Cluster, quorum: Quorum, peer: MetaPeer) -> EvidenceEntry | None:
-    """Return the store of a running node that lists a peer. ``None`` while the quorum waits for nodes that are down."""
-    running = [node.name for node in cluster.nodes if node.is_up]
-    if len(running) < cluster.size and quorum.votes(running) < quorum.needed:
-        return None  # no peer can be removed now, and the finding on the quorum names this one
+    """Return the store of a running node that lists a peer. ``None`` while the quorum lacks the vote of a node."""
+    votes = quorum.votes(node.name for node in cluster.nodes if node.is_up)
+    if votes < min(quorum.needed, cluster.size):
+        return None  # no peer can be removed now, and the nodes that are down or renamed have their own findings
     for name, meta in running_meta_stores(cluster):
         if peer.peer_id in meta.value.peers:
             return EvidenceEntry(name, meta.where, _ONLY_NODES, f"{peer.name} ({peer.peer_id}): not a node")
