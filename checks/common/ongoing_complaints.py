@@ -20,7 +20,7 @@ from symphony_doctor.api import (
     Seen,
     known,
 )
-from symphony_doctor.internal_api import last_start, read_at, timing
+from symphony_doctor.internal_api import last_start, read_at, started_at, timing
 
 from .wording import time_text
 
@@ -134,7 +134,7 @@ def ongoing_complaints(
     A complaint must have lasted ``lasts_seconds``, and its last line must be at most ``silent_seconds`` before the
     end of its log. It does not count if another node has started since, because that start may have repaired it.
     """
-    starts = [last_start(node) for node in cluster.nodes if node.is_up]
+    starts = [started_at(node) or last_start(node) for node in cluster.nodes if node.is_up]
     for complaint, log_end in _complaints(cluster, logs, kind):
         is_ongoing = _is_ongoing(complaint.log, complaint.event, log_end, lasts_seconds, silent_seconds)
         if is_ongoing and not _precedes_start(complaint, log_end, starts):

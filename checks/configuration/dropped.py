@@ -91,7 +91,7 @@ def setting_dropped(cluster: Cluster) -> Iterator[Finding | Gap]:
     log still shows a lost WebSocket port, and a former directory of the JWTs.
     A symphony.config that was written after the start counts if nothing listens on its network.uiport, or if it lacks
     the seed of the operator or of the Symphony account. Its former values are unknown. As Symphony may keep its seeds
-    in another form, one counts as lost only if it is damaged or foreign, a peer has it, or the JWTs are gone too.
+    in another form, one counts as lost only if some file has a seed that the doctor recognises, or the JWTs are gone.
 
     What else it could be: you are moving a port, and have prepared the clients. Then use `symphony-doctor restart`.
 

@@ -7,7 +7,13 @@ from collections.abc import Collection, Iterable
 
 from msgspec.structs import replace
 from symphony_doctor.api import AnyStep, Cluster, Finding, Node, Remedy, Seen, SettingChange
-from symphony_doctor.internal_api import effective, is_written_since_start, node_of, written_by_doctor_clock
+from symphony_doctor.internal_api import (
+    Acceptance,
+    acceptance,
+    is_written_since_start,
+    node_of,
+    written_by_doctor_clock,
+)
 
 from ..common.wording import listing, verb
 from .commands import RESTART, WAIT, edit
@@ -112,9 +118,9 @@ def spread(cluster: Cluster, file: str, key: str, sources: Collection[str], targ
 def has_loaded(cluster: Cluster, node: Node, file: str) -> bool:
     """Tell whether a node is known to run with the present content of a file.
 
-    It is if the server reports the digest of the present nats.config, or if the file was not written since the start.
+    It is if the server has accepted the present nats.config, or if the file was not written since the start.
     """
-    if file == "nats.config" and effective.file_state(node) is effective.FileState.LOADED:
+    if file == "nats.config" and acceptance(node) is not Acceptance.UNKNOWN:
         return True
     return is_written_since_start(cluster, node, file) is False
 

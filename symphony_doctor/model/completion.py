@@ -8,7 +8,6 @@ so what one node shows also holds for a peer that is stopped, or whose file was 
 from __future__ import annotations
 
 import posixpath
-import re
 from collections.abc import Mapping, Sequence
 from math import inf
 from typing import Final, NamedTuple
@@ -69,6 +68,8 @@ class _Start(NamedTuple):
     """The last start of a node whose nats.config was read."""
 
     node: Node
+    host: str
+    """the name of its machine, without the domain; empty if only an address is known"""
     config: NatsConfig
     acceptance: Acceptance
     written: Mapping[str, str]
@@ -86,19 +87,22 @@ class _Start(NamedTuple):
             return False
         written = self.written[key]
         used = self.in_use[key].value
-        if key == RESOLVER_DIR and self.in_use[key].where == OPEN_FILES:
-            return False  # the written directory has no JWT
-        if key == STORE_DIR and isinstance(self.node.store, Seen) and self.in_use[key].where == OPEN_FILES:
+        is_from_open_files = self.in_use[key].where == OPEN_FILES
+        if key == STORE_DIR and not is_from_open_files:
+            return posixpath.normpath(used) == posixpath.normpath(written)  # a server reports it as it gets it
+        if key == STORE_DIR:
             # Open files have their real paths, and follow a store that is moved. So they outrank the file only at the
             # place that the specification gives the store.
-            return posixpath.dirname(self.node.store.value.real_path) == used or not used.endswith("/storage")
-        # A server reports its store as it gets it. The resolver's directory becomes absolute, so there the JWTs decide.
-        is_made_absolute = key in _PATHS and used.startswith("/") and not written.startswith("/")
-        if is_made_absolute and (key == STORE_DIR or not items_of(self.node.account_files)):
-            return False
+            store = self.node.store
+            read_path = (store.value.real_path or store.value.path) if isinstance(store, Seen) else ""
+            return posixpath.dirname(read_path) == used or not used.endswith("/storage")
+        if key == RESOLVER_DIR:
+            # the server logs an absolute path, so a relative one counts only if it leads to JWTs
+            leads_to_jwts = written.startswith("/") or bool(items_of(self.node.account_files))
+            return not is_from_open_files and leads_to_jwts and is_same_path(used, written)
         if key == SERVER_NAME:
             return used in {written, written.partition(" ")[0]}  # a logged name ends at a space
-        return is_same_path(used, written) if key in _PATHS else used == written
+        return used == written
 
     def disproves(self, problem: ConfigProblem) -> bool:
         """Tell whether the server has passed the step at which this problem would stop it."""
@@ -109,13 +113,17 @@ class _Start(NamedTuple):
         return problem.stage is Stage.STARTING and self.acceptance is Acceptance.STARTED
 
 
-def with_completed_configs(nodes: Sequence[Node]) -> list[Node]:
-    """Return the nodes with the values that Symphony sets, and without the problems that a start has disproved."""
-    starts = [
-        _Start(node, file.value, acceptance(node), values_by_key(file.value), values_in_use(node))
-        for node in nodes
-        if isinstance(file := node.nats_config, Seen)
-    ]
+def with_completed_configs(nodes: Sequence[Node], hosts: Sequence[str]) -> list[Node]:
+    """Return the nodes with the values that Symphony sets, and without the problems that a start has disproved.
+
+    ``hosts`` has the name of each node's machine, or an empty string.
+    """
+    starts = []
+    for node, host in zip(nodes, hosts, strict=True):
+        if isinstance(node.nats_config, Seen):
+            config = node.nats_config.value
+            machine = host.partition(".")[0] if host[:1].isalpha() and ":" not in host else ""
+            starts.append(_Start(node, machine, config, acceptance(node), values_by_key(config), values_in_use(node)))
     shown_keys = [(start, _keys_shown_by(start, starts)) for start in starts]
     keys_of_any_node = set[str]().union(*(keys for _, keys in shown_keys))
     configs = {}
@@ -213,16 +221,18 @@ def _value_by_analogy(start: _Start, key: str, models: Sequence[_Start]) -> Loca
     values = set()
     for model in models:
         used = model.in_use.get(key)
-        if used is None or key in {SERVER_NAME, ROUTES} or (key.endswith("host") and used.value):
+        if used is None or key == ROUTES or (key.endswith("host") and used.value):
             continue
         value = used.value
-        if key in _PATHS:
-            own_parts = {model.node.host_directory or "": node.host_directory or "", model.node.name: node.name}
-            pattern = "|".join(rf"{re.escape(part)}(?![^/])" for part in own_parts if part)
-            value = re.sub(pattern, lambda match, parts=own_parts: parts[match[0]], value)  # type: ignore[misc]
-        # two nodes on one machine share neither a directory nor a port
-        is_exclusive = key in _PATHS or key.endswith("port")
-        if not (is_exclusive and value == used.value and _machine_of(node) == _machine_of(model.node)):
+        model_directory = model.node.host_directory
+        if key in _PATHS and model_directory and f"{value}/".startswith(f"{model_directory}/"):
+            value = f"{node.host_directory}{value.removeprefix(model_directory)}"
+        if key == SERVER_NAME and model.host and start.host:
+            value = value.replace(model.host, start.host)
+        # no two nodes have one name, and two on one machine share neither a directory nor a port
+        is_shared_machine = _machine_of(node) == _machine_of(model.node)
+        is_exclusive = key == SERVER_NAME or (is_shared_machine and (key in _PATHS or key.endswith("port")))
+        if not is_exclusive or value != used.value:
             values.add(value)
     if len(values) == 1:
         return Located(values.pop(), "the other nodes")
@@ -282,6 +292,16 @@ def _with_resolved_variables(config: NatsConfig, start: _Start) -> NatsConfig:
             unknown=tuple(other for other in config.unknown if other != unresolved),
         )
     return config
+
+
+def with_name_of_symphony(config: NatsConfig, name: Located[str]) -> NatsConfig:
+    """Return a configuration whose server name, which Symphony sets, has become known."""
+    return replace(
+        config,
+        server_name=name,
+        set_by_symphony=(*config.set_by_symphony, Setting((SERVER_NAME,), name.value, name.where)),
+        unknown=tuple(setting for setting in config.unknown if setting.path != (SERVER_NAME,)),
+    )
 
 
 def _with_values_of_symphony(config: NatsConfig, values: Mapping[str, Located[str] | None]) -> NatsConfig:

@@ -22,7 +22,7 @@ from symphony_doctor.model.effective import FileState, file_state, option_for
 from symphony_doctor.model.evidence import EvidenceState, Missing, Reason, Seen
 from symphony_doctor.model.file_times import is_written_since_start
 from symphony_doctor.model.identity import Token
-from symphony_doctor.model.keys import operator_keys, system_account
+from symphony_doctor.model.last_start import logged_start
 from symphony_doctor.model.listeners import ALL_INTERFACES, DEFAULT_UI_PORT
 from symphony_doctor.model.log import StartSettings
 from symphony_doctor.model.lookup import items_of
@@ -31,7 +31,6 @@ from symphony_doctor.model.names import format_address
 _SYMPHONY: Final = "symphony.config"
 _OPERATOR: Final = "the operator"
 _SYMPHONY_ACCOUNT: Final = "the Symphony account"
-_SEED_KINDS: Final = {_OPERATOR: "operator", _SYMPHONY_ACCOUNT: "account"}
 
 _CLIENTS: Final = ""
 """The block of the client port, which is the top level."""
@@ -131,7 +130,7 @@ def _dropped_from_symphony_config(cluster: Cluster, node: Node) -> Iterator[Drop
         yield DroppedSetting("network", "network.uiport", "", written=str(ui_port), where=file.where, file=_SYMPHONY)
     needless_seeds = _needless_seeds(cluster)
     for owner in _lacking_seeds(cluster, node):
-        if owner not in needless_seeds and _had_seed(cluster, file.value, owner):
+        if owner not in needless_seeds and _had_seeds(cluster, file.value):
             yield DroppedSetting("identity", f"seed of {owner}", "", written="", where=file.where, file=_SYMPHONY)
 
 
@@ -159,29 +158,16 @@ def _needless_seeds(cluster: Cluster) -> set[str]:
     return set(chain.from_iterable(_lacking_seeds(cluster, node) for node in unedited if node.is_up))
 
 
-def _had_seed(cluster: Cluster, config: SymphonyConfig, owner: str) -> bool:
-    """Tell whether something shows that a symphony.config has lost the seed of ``owner``, which it lacks.
+def _had_seeds(cluster: Cluster, config: SymphonyConfig) -> bool:
+    """Tell whether something shows that a symphony.config had the seeds that the specification lists for it.
 
-    Its absence alone shows nothing: Symphony may encrypt its seeds, or keep some or all of them elsewhere. The signs
-    are a damaged or foreign seed of that kind, a file without JWTs, a peer that has the seed, and a failing pod.
+    Their absence alone shows nothing, because Symphony may keep them in a form that the doctor cannot read. The
+    signs are another readable or damaged seed, a file without JWTs, a peer that has seeds, and a failing pod.
     """
-    kind = _SEED_KINDS[owner]
-    own_accounts = {cluster.symphony_account, system_account(cluster)}
-    tokens = [account.token for account in cluster.accounts if account.key in own_accounts]
-    tokens += (located.value for located in config.tokens)
-    known_keys = operator_keys(cluster).union(*((token.subject, *token.signing_keys) for token in tokens))
-    has_foreign_seed = any(seed.kind == kind and seed.public_key not in known_keys for seed in config.seeds)
-    if has_foreign_seed or kind in config.damaged_seeds or not config.has_identity:
+    if config.seeds or config.damaged_seeds or not config.has_identity:
         return True
-    for node in cluster.nodes:
-        if not isinstance(node.symphony_config, Seen):
-            continue
-        has_kind = any(seed.kind == kind for seed in node.symphony_config.value.seeds)
-        has_seed = has_kind and owner not in _lacking_seeds(cluster, node)
-        keeps_failing = isinstance(node.pod, Seen) and bool(node.pod.value.waiting)
-        if has_seed or keeps_failing:
-            return True
-    return False
+    has_peer_seeds = any(isinstance(file := node.symphony_config, Seen) and file.value.seeds for node in cluster.nodes)
+    return has_peer_seeds or any(isinstance(node.pod, Seen) and node.pod.value.waiting for node in cluster.nodes)
 
 
 def _open_ui_ports(cluster: Cluster) -> set[int]:
@@ -232,8 +218,8 @@ def _may_be_edited(cluster: Cluster, node: Node) -> bool:
 
 def _logged_start_settings(node: Node) -> StartSettings | None:
     """Return what the server has logged at its last start, if it came as far as its client port."""
-    starts = [log for log in items_of(node.log) if log.started_with and log.started_with.client and not log.stopped]
-    return max(starts, key=lambda log: log.started_at or 0.0).started_with if starts else None
+    log = logged_start(node)
+    return log.started_with if log is not None and not log.stopped else None
 
 
 def _running_listeners(node: Node) -> dict[str, Listen | None]:

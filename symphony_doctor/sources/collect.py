@@ -176,7 +176,7 @@ class _Collector:
         """Read the store and the accounts again where the logs and processes show that Symphony keeps them."""
 
         async def read_again(node: NodeDirectory, read: NodeFiles, completed_files: NodeFiles) -> NodeFiles:
-            if self._request.read_data and (directories := unread_directories(completed_files)):
+            if self._request.read_data and (directories := unread_directories(completed_files, files)):
                 again = await self._read_node(node, this_machine, directories)
                 instance = read.instance
                 if isinstance(instance, Seen) and isinstance(again.instance, Seen):

@@ -3,7 +3,7 @@
 - ``members``: which observations are of one node, and who is a node at all;
 - ``hosts``: the nodes whose configuration was not read;
 - ``foreign``: servers of another cluster that nodes have routes to, which are no nodes;
-- ``model.completion``: what a running server shows of its nats.config, which outranks the file;
+- ``running``: what a running server shows of its nats.config, which outranks the file;
 - ``addresses``: which node is at which route address;
 - ``certificates``: which port of which node has which certificate;
 - ``merge``: which source is believed where several speak of one thing;
@@ -46,11 +46,11 @@ from symphony_doctor.diagnosis.assemble.members import (
 )
 from symphony_doctor.diagnosis.assemble.merge import merge_nodes
 from symphony_doctor.diagnosis.assemble.node_draft import NodeDraft, with_probes
+from symphony_doctor.diagnosis.assemble.running import with_what_runs
 from symphony_doctor.diagnosis.assemble.scope import RunScope
 from symphony_doctor.diagnosis.assemble.server_state import unreachable_servers
 from symphony_doctor.model.access import Means, RefusedLogin, UsedAccess
 from symphony_doctor.model.cluster import NO_BACKUPS, Cluster, Node
-from symphony_doctor.model.completion import with_completed_configs
 from symphony_doctor.model.evidence import Evidence, EvidenceState, Missing, Reason, Seen
 from symphony_doctor.model.identity import Located, Token
 from symphony_doctor.model.jetstream import StreamListing
@@ -209,13 +209,7 @@ def _match_files_and_servers(files: list[NodeFiles], evidence: _ServerEvidence, 
     """Pair directories with servers, find the node at each route address, and add the nodes that only routes name."""
     members = find_members(completed(files), evidence.answers, evidence.unreachable, scope, frozenset(evidence.foreign))
     members, duplicate_messages = without_duplicates(members)
-    # the servers' responses show more than the hosts alone, so complete the files again, as they were read
-    read_configs = {node.directory: node.nats_config for node in files if isinstance(node.nats_config, Seen)}
-    nodes = [
-        replace(member.node, nats_config=read_configs.get(member.directory or "", member.node.nats_config))
-        for member in members
-    ]
-    members = [replace(member, node=node) for member, node in zip(members, with_completed_configs(nodes), strict=True)]
+    members = with_what_runs(members, files)
     members = with_probes(members, evidence.port_probes)
     routes = map_routes(members, evidence.route_greetings)
     routes = without_foreign_addresses(routes, members, evidence.route_greetings, evidence.foreign)

@@ -162,7 +162,7 @@ def _name_blank_container(members: list[NodeDraft]) -> None:
         return
     index = unnamed_indexes[0]
     blank = members[index]
-    if _is_blank_container(blank) and (name := _only_peer_without_node(members)) is not None:
+    if _is_blank_container(blank) and (name := only_peer_without_node(members)) is not None:
         members[index] = replace(blank, node=replace(blank.node, name=name))
 
 
@@ -172,7 +172,7 @@ def _is_blank_container(member: NodeDraft) -> bool:
     return is_in_container(member.node) and is_named_by_directory and isinstance(member.node.nats_config, Missing)
 
 
-def _only_peer_without_node(members: list[NodeDraft]) -> str | None:
+def only_peer_without_node(members: list[NodeDraft]) -> str | None:
     """Return the one peer of the meta group whose name no server has; ``None`` if there is not exactly one.
 
     Also return ``None`` if a node already goes by that name.

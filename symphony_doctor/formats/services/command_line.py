@@ -8,7 +8,7 @@ from itertools import pairwise
 from symphony_doctor.formats.patterns import lazy_pattern
 
 _INTERPRETER = lazy_pattern(r"(?:.*/)?(?:java|node|python[\d.]*|sh|bash)")
-_SERVER = lazy_pattern(r"(?:.*/)?(?:[Ss]ymphony(?!-doctor)|nats-server)[\w.-]*")
+_SERVER = lazy_pattern(r"(?:.*/)?(?:(?:cirata[-_.]?)?[Ss]ymphony(?!-doctor)|nats-server)[\w.-]*")
 _WITH_VALUE = frozenset({"-cp", "-classpath", "--class-path", "-p", "--module-path"})
 """Options of java that take the next word as their value."""
 
@@ -23,7 +23,7 @@ _OVERRIDES = {
 
 
 def is_server(program: str) -> bool:
-    """Tell whether a program is Symphony or nats-server."""
+    """Tell whether a program is Symphony, also under its vendor's name, or nats-server."""
     return _SERVER.fullmatch(program) is not None
 
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from symphony_doctor.formats.services.command_line import is_server
 from symphony_doctor.model.evidence import EvidenceState, Missing
-from symphony_doctor.sources.discovery.search import DENIED, FILES, FoundNode, NodeSearch
+from symphony_doctor.sources.discovery.search import DENIED, FILES, FoundNode, NodeSearch, built_in_directories
 from symphony_doctor.sources.discovery.systemd import SymphonyUnit, units
 from symphony_doctor.sources.host.instance import directories_of, has_configuration
 from symphony_doctor.sources.host.machine import Machine, Process
@@ -81,7 +81,8 @@ class MachineSearch:
         machine = self._machine
         places = [(machine.at(directory), f"{setting} of {unit.path.name}") for directory, setting in unit.directories]
         if unit.may_use_common_directory:
-            places += [(machine.at(usual), f"a common directory of {unit.path}") for usual in USUAL_DIRECTORIES]
+            built_in = built_in_directories(unit.working_directory)
+            places += [(machine.at(directory), f"a common directory of {unit.path}") for directory in built_in]
         return places
 
     def _denied_directories_of(self, unit: SymphonyUnit) -> list[Path]:
@@ -132,7 +133,7 @@ class MachineSearch:
         # the notes tell the user where the doctor has searched
         self.result.note("running symphony processes")
         for process in machine.processes():
-            if not process.program.lower().startswith("symphony"):
+            if process.program.startswith("nats-server"):
                 continue
             title = f"process {process.folder.name}"
             if self._is_in_container(process):
@@ -142,7 +143,10 @@ class MachineSearch:
                 self.result.note(f"{title}, whose working directory is not accessible; run as root")
             title += f" ({Path(process.words[0]).name})"
             places = [(machine.at(directory), f"{source} of {title}") for directory, source in directories_of(process)]
-            if not self._add_first_configured(places):
+            # the common directories are searched afterwards in any case
+            beside_data = set(built_in_directories(process.working_directory)).difference(USUAL_DIRECTORIES)
+            guesses = [(machine.at(directory), f"beside the data of {title}") for directory in sorted(beside_data)]
+            if not self._add_first_configured([*places, *guesses]):
                 # the configuration may be in a directory that this user cannot read
                 self._denied_guesses += self._likeliest_denied([directory for directory, _ in places], working=None)
 

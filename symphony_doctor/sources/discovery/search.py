@@ -10,7 +10,7 @@ from pathlib import Path, PurePosixPath
 from msgspec import Struct, field
 
 from symphony_doctor.formats.patterns import lazy_pattern
-from symphony_doctor.sources.node.directory import NodeDirectory
+from symphony_doctor.sources.node.directory import USUAL_DIRECTORIES, NodeDirectory
 
 FILES = ("symphony.config", "nats.config")
 """A directory with one of them is a node's."""
@@ -69,6 +69,18 @@ class NodeSearch(Struct):
         """Record a searched location, for the message that no node was found."""
         if where not in self.searched:
             self.searched.append(where)
+
+
+def built_in_directories(working_directory: str) -> list[str]:
+    """Return where a program may have its configuration built in: in a common place, or one that fits its data."""
+    directories = list(USUAL_DIRECTORIES)
+    if working_directory not in {"", "/"}:
+        directories += (
+            f"{working_directory}/config",
+            posixpath.join(posixpath.dirname(working_directory), "config"),
+            working_directory.replace("/var/lib/", "/etc/").replace("/.local/share/", "/.config/"),
+        )
+    return list(dict.fromkeys(directories))
 
 
 def directories_in(words: list[str], base: str | None) -> list[str]:

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.formats.services.command_line import is_server, overriding_options
 from symphony_doctor.model.instance import Instance, OpenFiles, Override, UnitStart
-from symphony_doctor.sources.discovery.search import FILES, SYMPHONY, directories_in
+from symphony_doctor.sources.discovery.search import FILES, SYMPHONY, built_in_directories, directories_in
 from symphony_doctor.sources.discovery.systemd import SymphonyUnit, dependent_units, units
 from symphony_doctor.sources.host.machine import Machine, Process
 from symphony_doctor.sources.host.unit_start import is_started_by_hand, unit_start_of
@@ -278,15 +278,16 @@ def _is_standard_installation(unit: SymphonyUnit, node: NodeDirectory, machine: 
 
 def _unit_claim(unit: SymphonyUnit, node: NodeDirectory, machine: Machine) -> _Claim:
     named = [machine.at(directory) for directory, _ in unit.directories]
-    assumed = list(map(machine.at, USUAL_DIRECTORIES)) if unit.may_use_common_directory else []
-    return _judge_directories(named, assumed, node, machine)
+    assumed = built_in_directories(unit.working_directory) if unit.may_use_common_directory else []
+    return _judge_directories(named, list(map(machine.at, assumed)), node, machine)
 
 
 def _process_claim(process: Process, node: NodeDirectory, machine: Machine) -> _Claim:
     """Judge by its arguments and its working directory whether a process belongs to a node."""
     named = [directory for directory, _ in directories_of(process)]
     if process.working_directory:
-        assumed = USUAL_DIRECTORIES if process.program == "symphony" else ()
+        may_have_built_in = "symphony" in (process.program, process.unit)
+        assumed = built_in_directories(process.working_directory) if may_have_built_in else []
         return _judge_directories(list(map(process.sees, named)), list(map(process.sees, assumed)), node, machine)
     # of another user's process only the arguments are known, and a container has other paths than its host
     return (

@@ -229,7 +229,7 @@ limits() {
 }
 x=$(printf '\002')
 word="/$x\([^$x]*\/\)\{0,1\}"; end="[^$x/]*$x/{g;p;d;}"
-runs="h;s/symphony-doctor$x/-$x/g;${word}[Ss]ymphony$end;${word}nats-server$end"
+runs="h;s/symphony-doctor$x/-$x/g;${word}\(cirata[-_.]\{0,1\}\)\{0,1\}[Ss]ymphony$end;${word}nats-server$end"
 running() {
   set +f
   for p in $(grep -ls -e '[Ss]ymphony' -e nats-server /proc/[0-9]*/cmdline | sed 's|/cmdline$||;s|.*/||'); do

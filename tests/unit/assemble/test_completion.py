@@ -28,10 +28,11 @@ from symphony_doctor.diagnosis.engine.diagnose import diagnose
 from symphony_doctor.model.command import SettingChange
 from symphony_doctor.model.completion import with_completed_configs
 from symphony_doctor.model.configuration import Listen
-from symphony_doctor.model.instance import Instance, OpenFiles, Override
+from symphony_doctor.model.instance import Instance, Invocation, OpenFiles, Override, UnitStart
 from symphony_doctor.model.server import Greeting
 from symphony_doctor.model.steps import Edit
 from symphony_doctor.sources.nats.credentials import Tls
+from symphony_doctor.sources.node.completed import unread_directories
 from symphony_doctor.sources.observation import NodeFiles, ServerAnswers
 from symphony_doctor.testing import judge, judge_all
 from tests.unit.checks.trees import Tree, assembled, observed
@@ -164,6 +165,36 @@ def test_a_peer_on_the_same_machine_never_gets_the_store_of_another(tree: Starte
     assert stopped.lacking("jetstream.store_dir")
 
 
+def test_a_relative_store_outranks_an_absolute_one_with_the_same_ending(tree: Started) -> None:
+    for name in tree.names:
+        tree.replace(name, "nats.config", '"storage"', f'"{tree.directory(name)}/unused/storage"')
+    tree.start()
+    cluster = tree.running(working_directory="/")
+    assert cluster.node("node2").store.get().path == f"{tree.directory('node2')}/storage/jetstream"
+    assert not alarms(cluster)
+
+
+@pytest.mark.parametrize(("runs_in", "expected"), [("/data", "/data/storage"), ("/etc/symphony", None)])
+def test_a_stopped_peer_has_its_data_where_the_others_go(tree: Started, runs_in: str, expected: str | None) -> None:
+    start = UnitStart((), "", Invocation("symphony", "", "/etc/symphony", "symphony"))
+    running, stopped = (replace(observed(tree.directory(name))[0], host=name) for name in ("node1", "node2"))
+    running = replace(running, instance=process(working_directory=runs_in, start=start))
+    stopped = replace(stopped, instance=Seen(Instance("symphony", "/etc/symphony", False, start=start), ""))  # noqa: FBT003
+    assert unread_directories(stopped, [running, stopped]).get("jetstream.store_dir") == expected
+
+
+def test_a_stopped_peer_gets_the_name_that_symphony_makes_of_its_host(tree: Started) -> None:
+    tree.everywhere("server_name: node", "server_name: unused")
+    observations = []
+    for name, files in zip(tree.names, observed(*map(tree.directory, tree.names)), strict=True):
+        observations.append(replace(files, host=f"{name}.example.com"))
+        if name != "node3":
+            greeting = Greeting(f"symphony-{name}", f"N{name}", "2.15.1", "symphony-cluster", True, True, False, ())  # noqa: FBT003
+            observations[-1] = replace(observations[-1], instance=process())
+            observations.append(ServerAnswers(f"{name}:4222", files.directory, Seen(greeting, "INFO")))
+    assert [node.name for node in assembled(observations).nodes] == [f"symphony-{name}" for name in tree.names]
+
+
 def test_stopped_nodes_show_their_last_start(tree: Started) -> None:
     tree.everywhere(RESOLVER_LINE)
     tree.everywhere("server_name: node", "# node")
@@ -273,7 +304,7 @@ def test_open_files_outrank_the_file_unless_the_store_may_have_been_moved(
     is_used: bool,  # noqa: FBT001
 ) -> None:
     node = tree.cluster().node("node1")
-    (completed,) = with_completed_configs([replace(node, instance=process(open_files=OpenFiles(open_store)))])
+    (completed,) = with_completed_configs([replace(node, instance=process(open_files=OpenFiles(open_store)))], [""])
     assert completed.nats_config.get().is_set_by_symphony("jetstream.store_dir") == is_used
 
 
@@ -297,7 +328,8 @@ def test_without_a_log_the_sockets_show_the_host(tree: Started, written: str, bo
     if written:
         tree.append("node1", f'host: "{written}"\n')
     sockets = OpenFiles(listening=(Listen(bound, 4222, "/proc"),))
-    (node,) = with_completed_configs([replace(tree.cluster().node("node1"), instance=process(open_files=sockets))])
+    running = replace(tree.cluster().node("node1"), instance=process(open_files=sockets))
+    (node,) = with_completed_configs([running], [""])
     assert {setting.key: setting.shown for setting in node.nats_config.get().set_by_symphony}.get("host") == host
 
 

@@ -225,6 +225,13 @@ def test_lg004_near_miss_restart_of_another_node() -> None:
     assert passes("LG004", logged("LG004", event("LG004", lasted=20)))
 
 
+def test_lg004_near_miss_only_the_process_shows_that_the_peer_is_back() -> None:
+    """A Symphony that forwards only warnings logs neither the start nor the new routes."""
+    cluster = logged("LG004", event("LG004", ago=10))
+    assert_found("LG004", cluster)
+    assert passes("LG004", changed(cluster, "node3", instance=Seen(Instance(is_running=True, started_at=NOW - 9), "")))
+
+
 def test_lg004_near_miss_attempt_in_flight() -> None:
     """One connection that is not refused yet is no route that stands."""
     assert_found("LG004", logged("LG004", event("LG004", ago=6, routes_since=1)))

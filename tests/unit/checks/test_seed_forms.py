@@ -52,8 +52,6 @@ FORMS = {
     "in a file": lambda seed: f"/etc/symphony/{seed[1]}.nk",
     "in the environment": lambda _: "${SYMPHONY_SEED}",
     "absent": lambda _: None,
-    "only of the operator": lambda seed: seed if seed.startswith("SO") else "",
-    "only of accounts": lambda seed: seed if seed.startswith("SA") else "",
 }
 
 
@@ -64,6 +62,17 @@ def test_a_file_that_is_deployed_again_has_lost_no_seed(tmp_path, form, names):
     rewrite_seeds(tree, FORMS[form])
     cluster = running(tree, is_edited=True, names=names)
     assert dropped_settings(cluster, cluster.node("node1")) == ()
+
+
+@pytest.mark.parametrize("is_edited", [False, True])
+@pytest.mark.parametrize(("kept", "owner"), [("SO", "the Symphony account"), ("SA", "the operator")])
+def test_only_an_edit_makes_a_seed_lost_beside_readable_ones(tmp_path, kept, owner, is_edited):
+    """The specification lists both kinds. A Symphony that has started without one does not need it."""
+    tree = Tree(tmp_path)
+    rewrite_seeds(tree, lambda seed: seed if seed.startswith(kept) else "")
+    cluster = running(tree, is_edited=is_edited)
+    lost = [setting.key for setting in dropped_settings(cluster, cluster.node("node1"))]
+    assert lost == ([f"seed of {owner}"] if is_edited else [])
 
 
 def foreign(seed):

@@ -186,6 +186,16 @@ def test_running_processes(machine: Machine) -> None:
     assert "process 15, whose working directory is not accessible; run as root" in machine.searched()
 
 
+@pytest.mark.parametrize(
+    ("data", "configuration"),
+    [("/opt/vendor/symphony/data", "/opt/vendor/symphony/config"), ("/var/lib/vendor/sym", "/etc/vendor/sym")],
+)
+def test_a_built_in_directory_that_fits_the_data(data: str, configuration: str, machine: Machine) -> None:
+    machine.node(configuration)
+    machine.process(7, "/usr/bin/cirata-symphony", cwd=data)
+    assert machine.found() == [(configuration, None, "beside the data of process 7 (cirata-symphony)")]
+
+
 def test_usual_places(machine: Machine) -> None:
     machine.node("/opt/symphony")
     machine.node("/home/me/symphony", "nats.config")
