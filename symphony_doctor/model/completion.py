@@ -313,6 +313,7 @@ def _with_values_of_symphony(config: NatsConfig, values: Mapping[str, Located[st
     paths = {key: tuple(key.split(".")) for key in sorted(values)}
     return replace(
         config,
+        pitfalls=tuple(pitfall for pitfall in config.pitfalls if pitfall.key not in values),
         set_by_symphony=tuple(Setting(paths[key], known[key].value, known[key].where) for key in sorted(known)),
         unknown=(
             *config.unknown,

@@ -201,6 +201,7 @@ def test_stopped_nodes_show_their_last_start(tree: Started) -> None:
     tree.start()
     cluster = tree.cluster()
     assert [node.peer_name for node in cluster.nodes if not cannot_start(node)] == list(tree.names)
+    assert not alarms(cluster)
 
 
 def test_a_file_that_no_server_has_started_with_keeps_its_problem(tree: Started) -> None:
