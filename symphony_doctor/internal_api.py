@@ -68,6 +68,7 @@ from symphony_doctor.model.lookup import (
     routes_between,
     runs_without_server,
 )
+from symphony_doctor.model.membership import instances_with_data, is_single_instance, is_unformed
 from symphony_doctor.model.names import format_address
 from symphony_doctor.model.oidc import plain_issuer
 from symphony_doctor.model.peers import peer_label, possible_former_names, server_name_of
@@ -228,6 +229,11 @@ def one_sample(reason: str) -> Callable[[Check], Check]:
     return lambda check: replace(check, why_one_sample=reason)
 
 
+def about_members(check: Check) -> Check:
+    """Keep a check from running on a single instance, and until a cluster has formed. Write it above ``@check``."""
+    return replace(check, is_about_members=True)
+
+
 __all__ = [
     "ALL_INTERFACES",
     "CATCH_UP_SECONDS",
@@ -276,6 +282,7 @@ __all__ = [
     "UnitFault",
     "UnitStart",
     "VanishedStores",
+    "about_members",
     "acceptance",
     "action_of_edits",
     "are_units_of_one_host",
@@ -316,6 +323,7 @@ __all__ = [
     "held_by",
     "host_port",
     "identity_in",
+    "instances_with_data",
     "is_absent",
     "is_default_store",
     "is_empty",
@@ -324,7 +332,9 @@ __all__ = [
     "is_plain_bucket",
     "is_refused_login",
     "is_single_by_rule",
+    "is_single_instance",
     "is_store_link_or_mount",
+    "is_unformed",
     "is_unusable",
     "is_written_since_start",
     "items_of",

@@ -40,7 +40,7 @@ from symphony_doctor.api import (
     is_account_key,
     known,
 )
-from symphony_doctor.internal_api import gaps_in, is_absent, items_of, node_finding, node_of, require
+from symphony_doctor.internal_api import about_members, gaps_in, is_absent, items_of, node_finding, node_of, require
 
 from ..common.causes import DIVIDED, on_same_node
 from ..common.deletions import partial_deletions
@@ -75,6 +75,7 @@ class _Resolver(NamedTuple):
     where: str
 
 
+@about_members
 @check(
     "AC001",
     name="account-jwt-missing",

@@ -95,3 +95,6 @@ DISCONNECTED = (
     *on_same_node("SV002"),
 )
 """Faults that disconnect a mirror or a source from its origin."""
+
+UNFORMED = anywhere("DL001", "RT002", kind="cluster")
+"""A single instance has the data, and the other nodes have not joined it yet."""

@@ -565,9 +565,9 @@ def config_not_loaded(cluster: Cluster) -> Iterator[Finding | Gap]:
     The finding names the names, ports, routes and limits in which the server differs from the file. Only those show
     the change on an older server. A limit that is reached, and higher in the file, is a related finding.
     For symphony.config, the doctor compares the time of the file with the start of the process, on the same host. A
-    newer file is a warning if /api/v1/symphonyinfo announces another OIDC issuer. Otherwise it is only information,
-    because the content may be the same. It is not reported if another node has had the same settings since before that
-    start, unless `fix` has edited the file.
+    newer file is a warning if /api/v1/symphonyinfo announces another OIDC issuer, or if its UI port is closed.
+    Otherwise it is only information, because the content may be the same. It is not reported if another node has had
+    the same settings since before that start, unless `fix` has edited the file.
 
     What else it could be: an administrator is editing the file, and will restart the node soon.
 

@@ -29,7 +29,7 @@ from symphony_doctor.internal_api import (
     unusable_listeners,
 )
 
-from ..common.causes import on_same_node
+from ..common.causes import UNFORMED, on_same_node
 from ..remedies.commands import edit
 
 _CONSEQUENCE_OF_EMPTY_VALUE = {
@@ -43,7 +43,7 @@ _CONSEQUENCE_OF_EMPTY_VALUE = {
     name="setting-unusable",
     severity=Severity.ERROR,
     needs=(Kind.NATS_CONFIG, Kind.SYMPHONY_CONFIG),
-    explained_by=on_same_node("CF001", "CF006"),
+    explained_by=(*on_same_node("CF001", "CF006"), *UNFORMED),
     repairs_start=True,
     compares=True,
     from_damaged_files=DamagedFiles.SETTINGS | DamagedFiles.WHOLE,

@@ -28,7 +28,16 @@ from symphony_doctor.api import (
 )
 from symphony_doctor.internal_api import by_key, exact_error, node_finding, remedy_from_advice
 
-from ..common.causes import DIVIDED, LESS_REDUNDANT, REJECTED, SLOW_SERVER, anywhere, of_same_account, on_same_node
+from ..common.causes import (
+    DIVIDED,
+    LESS_REDUNDANT,
+    REJECTED,
+    SLOW_SERVER,
+    UNFORMED,
+    anywhere,
+    of_same_account,
+    on_same_node,
+)
 from ..common.handshakes import TLS, handshake_cause
 from ..common.ongoing_complaints import UNREACHABLE, LogComplaint, current_logs, ongoing_complaints
 from ..common.wording import account_text, listing, verb
@@ -38,6 +47,7 @@ from ..remedies.network import dial_failure
 
 _QUORUM = (
     *anywhere("QU001"),
+    *UNFORMED,
     *DIVIDED,
     *anywhere("CF006"),
     *on_same_node("CF002", "RT007", "RT008", "DL008", "JS037", "JS038"),

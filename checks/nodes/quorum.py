@@ -38,7 +38,10 @@ from symphony_doctor.internal_api import (
     START_FAILED,
     Blocker,
     DataPlacement,
+    about_members,
+    doctor_command,
     is_host_unreachable,
+    is_unformed,
     items_of,
     node_finding,
     node_of,
@@ -46,14 +49,14 @@ from symphony_doctor.internal_api import (
     separated_nodes,
 )
 
-from ..common.causes import AT_RISK, anywhere, on_same_node
+from ..common.causes import AT_RISK, UNFORMED, anywhere, on_same_node
 from ..common.failure_causes import fatal_line, outdated_fatal_line, start_obstacle
 from ..common.ongoing_complaints import events_of
 from ..common.pods import has_no_pod
 from ..common.route_targets import host_of
 from ..common.streams import PAIR
 from ..common.wording import listing, verb
-from ..remedies.commands import LIST_SERVERS, rescue
+from ..remedies.commands import rescue
 from ..remedies.lost_machines import give_up_nodes, removal_loss, replace_machines
 from ..remedies.network import dial_failure
 from ..remedies.replacing import form_again, has_no_stream
@@ -66,6 +69,7 @@ _EXPLAINED = (*(cause for cause in AT_RISK if cause.code != "DL003"), *_CANNOT_S
 """Nodes that must not be started yet, or cannot be."""
 
 
+@about_members
 @check(
     "QU001",
     name="quorum-lost",
@@ -175,6 +179,7 @@ def _without_quorum(cluster: Cluster, up_count: int) -> tuple[Remedy, ...]:
     return (replace(form_again(existing), condition=condition),)
 
 
+@about_members
 @check(
     "QU002",
     name="quorum-at-risk",
@@ -222,7 +227,7 @@ def quorum_at_risk(cluster: Cluster) -> Iterator[Finding | Gap]:
     severity=Severity.ERROR,
     transient=True,
     needs=(Kind.RUNNING,),
-    explained_by=(*_EXPLAINED, *on_same_node("SV009", kind="node", severity=Severity.ERROR)),
+    explained_by=(*_EXPLAINED, *on_same_node("SV009", kind="node", severity=Severity.ERROR), *UNFORMED),
     affects_requests=RequestEffect.LIKELY,
 )
 def node_down(cluster: Cluster) -> Iterator[Finding | Gap]:
@@ -230,7 +235,8 @@ def node_down(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     What it means: the replicas on this node are missing. The cluster works, but tolerates one failure less.
 
-    How it is seen: as for QU001. If the quorum is at risk or lost, QU002 or QU001 reports the node instead.
+    How it is seen: as for QU001. If the quorum is at risk or lost, QU002 or QU001 reports the node instead. A
+    single instance has no quorum: if it is down, this finding is critical.
 
     What else it could be: a node that is restarting; use --wait to check again later. Without system-account
     credentials, it could also be a firewall between the doctor and the node.
@@ -243,6 +249,12 @@ def node_down(cluster: Cluster) -> Iterator[Finding | Gap]:
     running, gaps = known(cluster, lambda node: node.running)
     yield from gaps
     down = _down_nodes(running)
+    if down and is_unformed(cluster):
+        is_only_node = cluster.size == 1
+        detail = "It is the only instance." if is_only_node else "The nodes are not a cluster yet."
+        finding = _outage_finding(cluster, running, down, _describe_down(cluster, down), detail)
+        yield replace(finding, severity=Severity.CRITICAL if is_only_node else None)
+        return
     quorum = quorum_of(cluster)
     # peers of the meta group that are up, or whose state is unknown; each gap is one node of unknown state
     not_down = quorum.votes(quorum.members - {*down})
@@ -539,9 +551,9 @@ def even_cluster(cluster: Cluster) -> Iterator[Finding | Gap]:
         detail = "If one of the two nodes fails, the quorum will be lost, and writes will stop."
     else:
         detail = f"{size} nodes tolerate {plural(tolerated_failures, 'failed node')}, the same as {size - 1} nodes."
-    resize = f"Add or remove a node, so that the cluster has {size - 1} or {size + 1}"
+    resize = f"Add a node with {doctor_command('join')}"
     if tolerated_failures:
-        resize += ", with symphony-doctor join or remove-node"
+        resize += f", or remove one with {doctor_command('remove-node', 'NODE')}"
     yield node_finding(
         title=f"The cluster has {size} nodes: an even number adds no fault tolerance",
         detail=detail,
@@ -550,5 +562,5 @@ def even_cluster(cluster: Cluster) -> Iterator[Finding | Gap]:
             EvidenceEntry(node.name, "", "an odd number of nodes", f"found in: {', '.join(node.known_from)}")
             for node in cluster.nodes
         ),
-        remedies=Remedy(resize, (LIST_SERVERS,)),
+        remedies=Remedy(resize, ()),
     )

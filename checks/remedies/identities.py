@@ -152,6 +152,18 @@ def join_arguments(cluster: Cluster, primary: str) -> tuple[str, ...] | None:
     return (primary_directory, *directories.values())
 
 
+def join_instances(cluster: Cluster, instances: list[str]) -> Remedy:
+    """Return the remedy that makes a cluster of all nodes, around the one of some ``instances`` with most streams."""
+    primary = max(instances, key=lambda name: len(held_by(cluster, name)))
+    directories = join_arguments(cluster, primary)
+    return Remedy(
+        f"Join the other nodes to {primary} with the `join` command, which keeps its data",
+        (Doctor("join", directories),) if directories else (),
+        Risk.DISRUPTIVE,
+        condition=f"{primary} has the data to keep; else name that node first" if len(instances) > 1 else "",
+    )
+
+
 def keep_one(cluster: Cluster, primary: str, foreign: Iterable[str], directories: tuple[str, ...]) -> Remedy:
     """Return the remedy that joins all nodes to ``primary``, whose data stays in the cluster.
 

@@ -24,7 +24,7 @@ from symphony_doctor.api import (
     Subject,
     check,
 )
-from symphony_doctor.internal_api import gaps_in, items_of, node_finding, require
+from symphony_doctor.internal_api import about_members, gaps_in, items_of, node_finding, require
 
 from ..common.causes import DOWN, ISOLATED, on_same_node
 from ..common.ongoing_complaints import FEWEST, UNREACHABLE
@@ -38,13 +38,19 @@ _STARTING_OR_STOPPING = frozenset(
 )
 
 
+@about_members
 @check(
     "RT006",
     name="route-mesh-partial",
     severity=Severity.ERROR,
     transient=True,
     needs=(Kind.ROUTES, Kind.RUNNING, Kind.SERVER_NAME),
-    explained_by=(*ISOLATED, *DOWN, *on_same_node("CF006", "RT003"), *on_same_node("RT002", severity=Severity.ERROR)),
+    explained_by=(
+        *ISOLATED,
+        *DOWN,
+        *on_same_node("CF006", "RT003", "DL001"),
+        *on_same_node("RT002", severity=Severity.ERROR),
+    ),
     affects_requests=RequestEffect.LIKELY,
 )
 def route_mesh_partial(cluster: Cluster) -> Iterator[Finding | Gap]:

@@ -20,7 +20,7 @@ from symphony_doctor.api import (
     format_size,
     plural,
 )
-from symphony_doctor.internal_api import gaps_of, items_of, node_finding, node_of, require, timing
+from symphony_doctor.internal_api import about_members, gaps_of, items_of, node_finding, node_of, require, timing
 
 from ..common.causes import DIVIDED, ISOLATED, SLOW_SERVER, on_same_node
 from ..common.route_pools import RouteEnd, counted_routes, expected_connections, lacks_connections, route_ends
@@ -39,6 +39,7 @@ def _gaps(cluster: Cluster) -> Iterator[Gap]:
     yield from gaps_of(cluster, Kind.SERVER)
 
 
+@about_members
 @check(
     "RT011",
     name="route-pool-incomplete",
@@ -114,6 +115,7 @@ def _incomplete_pool_finding(cluster: Cluster, pair: tuple[RouteEnd, RouteEnd]) 
     )
 
 
+@about_members
 @check(
     "RT012",
     name="route-slow",

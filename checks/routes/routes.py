@@ -31,9 +31,13 @@ from symphony_doctor.api import (
     is_address,
     known,
     on_each,
+    will_be_clustered,
 )
 from symphony_doctor.internal_api import (
+    about_members,
+    instances_with_data,
     is_absent,
+    is_unformed,
     items_of,
     namespace_of,
     node_finding,
@@ -43,7 +47,7 @@ from symphony_doctor.internal_api import (
     separated_nodes,
 )
 
-from ..common.causes import DOWN, anywhere, on_same_node
+from ..common.causes import DOWN, UNFORMED, anywhere, on_same_node
 from ..common.route_pools import lacks_connections, route_ends
 from ..common.route_targets import (
     address_of,
@@ -62,6 +66,7 @@ from ..common.route_targets import (
 from ..common.unread import read_first
 from ..common.wording import listing, related_nodes, verb
 from ..remedies.commands import edit, probe_address, restart, set_key
+from ..remedies.identities import join_instances
 from ..remedies.routes import correct_route
 from ..remedies.starting import bring_up
 
@@ -73,7 +78,7 @@ _INCONCLUSIVE_STATES = frozenset({EvidenceState.INTERRUPTED, EvidenceState.CONTR
     name="cluster-name-mismatch",
     severity=Severity.ERROR,
     needs=(Kind.CLUSTER_NAME,),
-    explained_by=on_same_node("CF006"),
+    explained_by=(*on_same_node("CF006"), *UNFORMED),
     compares=True,
     from_damaged_files=DamagedFiles.SETTINGS,
 )
@@ -179,7 +184,7 @@ def _name_cluster(cluster: Cluster, nodes: list[str], name: str | None) -> Remed
     name="route-missing",
     severity=Severity.WARNING,
     needs=(Kind.CONFIGURED_ROUTES,),
-    explained_by=(*on_same_node("CF006", "RT001", "RT003", "RT005"), *anywhere("RT013")),
+    explained_by=(*on_same_node("CF006", "RT001", "RT003", "RT005"), *anywhere("RT013"), *UNFORMED),
     affects_requests=RequestEffect.NONE,
     from_damaged_files=DamagedFiles.SETTINGS,
 )
@@ -190,7 +195,8 @@ def route_missing(cluster: Cluster) -> Iterator[Finding | Gap]:
     not find each other. If there is no chain of routes between two nodes, the cluster is split, which is an error. It
     is also an error if the two nodes know each other but do not connect. A third node sends them an IP address, and
     their certificates may contain only host names. One route to a load balancer, or to a name for all nodes, is not
-    enough. It can lead a server to itself, and the server then stops trying.
+    enough. It can lead a server to itself, and the server then stops trying. A single instance with data needs
+    `symphony-doctor join` instead of routes: see DL001.
 
     How it is seen: cluster.routes in nats.config, or the URLs in VARZ; the doctor matches each address to a node by the
     server name at that address, by the port, or by the host.
@@ -204,6 +210,10 @@ def route_missing(cluster: Cluster) -> Iterator[Finding | Gap]:
     """
     routes_by_node, gaps = known(cluster, lambda node: node.configured_routes)
     yield from gaps
+    instances = instances_with_data(cluster) if cluster.size > 1 and is_unformed(cluster) else []
+    if instances and not any(will_be_clustered(node, cluster) for node in instances):
+        yield _not_joined(cluster, instances)
+        return
     # if all nodes list only one and the same address, a single finding replaces those for each pair
     balancer_address = _only_shared_address(routes_by_node)
     if balancer_address is not None:
@@ -214,6 +224,25 @@ def route_missing(cluster: Cluster) -> Iterator[Finding | Gap]:
     for node in cluster.nodes:
         if node.name in routes_by_node:
             yield from _missing_route_findings(cluster, node, routes_by_node[node.name], groups)
+
+
+def _not_joined(cluster: Cluster, instances: list[Node]) -> Finding:
+    """Return the finding for single ``instances`` with data, beside other nodes. Routes alone would cost that data."""
+    names = [node.name for node in instances]
+    return node_finding(
+        title=f"{listing(node.name for node in cluster.nodes)} are not a cluster yet",
+        detail=f"{listing(names)} {verb(len(names), 'is a single instance', 'are single instances')}. Do not add a "
+        "cluster block by hand: a server that starts with it deletes the streams that it has stored alone.",
+        subject=Subject("cluster", "routes"),
+        nodes=names,
+        evidence=(
+            EvidenceEntry(node.name, node.nats_config.where, "a route to each other node", "no routes")
+            for node in instances
+        ),
+        remedies=join_instances(cluster, names),
+        severity=Severity.ERROR,
+        is_independent=True,
+    )
 
 
 def _missing_route_findings(
@@ -353,6 +382,7 @@ class _FailingRoute(NamedTuple):
     failure: Missing
 
 
+@about_members
 @check(
     "RT003",
     name="route-unreachable",

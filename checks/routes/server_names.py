@@ -20,8 +20,9 @@ from symphony_doctor.api import (
     check,
     on_each,
 )
-from symphony_doctor.internal_api import is_absent, node_finding, node_of, require
+from symphony_doctor.internal_api import is_absent, is_single_instance, node_finding, node_of, require
 
+from ..common.causes import UNFORMED
 from ..common.former_names import former_name, renamed_nodes
 from ..common.unread import read_first
 from ..common.wording import listing
@@ -35,6 +36,7 @@ _PAIR = 2
     name="server-name",
     severity=Severity.ERROR,
     needs=(Kind.SERVER_NAME,),
+    explained_by=UNFORMED,
     repairs_start=True,
     from_damaged_files=DamagedFiles.SETTINGS,
 )
@@ -81,6 +83,9 @@ def _is_nameless(node: Node, name: Seen[str] | None) -> bool:
     """Tell whether a node certainly has no server_name: its file sets none, or the reported ``name`` is its id."""
     if name is None:
         return is_absent(node.server_name)
+    if is_single_instance(node) and isinstance(node.nats_config, Seen):
+        # only the name with which it will join a cluster matters
+        return node.nats_config.value.server_name is None and not node.nats_config.value.lacking("server_name")
     return _is_id(node, name.value)
 
 

@@ -24,7 +24,15 @@ from symphony_doctor.api import (
     check,
     is_address,
 )
-from symphony_doctor.internal_api import ROUTE_ENDED, items_of, last_start, node_finding, read_at, require
+from symphony_doctor.internal_api import (
+    ROUTE_ENDED,
+    about_members,
+    items_of,
+    last_start,
+    node_finding,
+    read_at,
+    require,
+)
 
 from ..common.causes import SLOW_SERVER, anywhere, on_same_node
 from ..common.ongoing_complaints import AFTER_START, events_of, logged_lines, recent_events
@@ -37,6 +45,7 @@ _LOG_PRECISION = 1.0
 """Seconds by which a line can seem later than the connection that followed it."""
 
 
+@about_members
 @check(
     "RT010",
     name="route-unstable",

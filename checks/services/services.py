@@ -28,7 +28,7 @@ from symphony_doctor.api import (
 )
 from symphony_doctor.internal_api import node_finding, one_sample, require
 
-from ..common.causes import DOWN, ISOLATED, LESS_REDUNDANT, SLOW_SERVER, anywhere, on_same_node
+from ..common.causes import DOWN, ISOLATED, LESS_REDUNDANT, SLOW_SERVER, UNFORMED, anywhere, on_same_node
 from ..common.ongoing_complaints import logged_lines, recent_events
 from ..common.wording import listing, verb
 from ..remedies.commands import edit, restart
@@ -49,6 +49,7 @@ from ..remedies.starting import start
         *anywhere("JS006"),
         *on_same_node("RT006", "RT003"),
         *SLOW_SERVER,
+        *UNFORMED,
     ),
     affects_requests=RequestEffect.NONE,
 )
@@ -207,7 +208,7 @@ def ui_origin_refused(
     name="cluster-info-disagrees",
     severity=Severity.WARNING,
     needs=(Kind.CLUSTER_INFO,),
-    explained_by=(*anywhere("QU001", "CF006"), *LESS_REDUNDANT),
+    explained_by=(*anywhere("QU001", "CF006"), *LESS_REDUNDANT, *UNFORMED),
     affects_requests=RequestEffect.NONE,
 )
 def cluster_info_disagrees(cluster: Cluster) -> Iterator[Finding | Gap]:

@@ -40,6 +40,7 @@ from symphony_doctor.internal_api import (
     changes_system_account,
     gaps_of,
     held_by,
+    is_unformed,
     meta_leader,
     node_finding,
     node_of,
@@ -131,13 +132,16 @@ def standalone_streams(cluster: Cluster) -> Iterator[Finding | Gap]:
         remedies=_saving_remedies(cluster, names, streams, main_nodes, foreign_nodes),
         decision=choice_of_data(cluster, names) if has_mixed_identities else "",
     )
+    if is_unformed(cluster):
+        # it then stands for all that the cluster still lacks: see ``UNFORMED``
+        finding = replace(finding, subject=Subject("cluster", "streams"), former_subjects=(finding.subject,))
     nodes_to_read = _nodes_to_read(cluster, names, streams)
     if nodes_to_read:
         # files that were not read could show that the streams are safe, so claim less and ask for them
         finding = replace(
             finding,
             title=f"{plural(len(streams), 'stream')} on {listing(names)} may be deleted at the next start",
-            detail=f"The state of the meta group that was read lacks {stream_names(streams)}. "
+            detail=f"No meta group is known to have {stream_names(streams)}. "
             f"Do not start or restart {listing(names)} yet.",
             remedies=(find_out(cluster, nodes_to_read, "whether the streams are at risk"),),
         )
@@ -157,7 +161,8 @@ def _deletion_warning(cluster: Cluster, names: tuple[str, ...], streams: tuple[S
         )
     else:
         when = "within 30 s after the next start, once there is a meta leader"
-        advice = f"Do not start {listing(names)} before the streams are saved."
+        start = "restart" if all(node.is_up for node in nodes) else "start"
+        advice = f"Do not {start} {listing(names)} before the streams are saved."
     return f"The {verb(len(names), 'server', 'servers')} will delete {stream_names(streams)} {when}. {advice}"
 
 
@@ -170,7 +175,8 @@ def _nodes_to_read(cluster: Cluster, names: tuple[str, ...], streams: tuple[Stre
     if any(meta_leader(node_of(cluster, name)) for name in names):
         return ()
     # only a meta group creates replicated streams. If no store that was read has its state, an unread one may have it
-    if _is_any_replicated(cluster, streams) and not _has_stored_assignments(cluster):
+    are_assignments_unknown = Prediction(cluster).assignments is None
+    if are_assignments_unknown or (_is_any_replicated(cluster, streams) and not _has_stored_assignments(cluster)):
         return unread(cluster, Kind.STORE)
     is_any_account_known = any(cluster.account(key.account) for key in streams)
     if is_any_account_known:

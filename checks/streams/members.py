@@ -22,7 +22,15 @@ from symphony_doctor.api import (
     preflight_scaling,
     quorum_of,
 )
-from symphony_doctor.internal_api import MetaStore, cluster_finding, gaps_of, is_new, node_finding, reported_at
+from symphony_doctor.internal_api import (
+    MetaStore,
+    about_members,
+    cluster_finding,
+    gaps_of,
+    is_new,
+    node_finding,
+    reported_at,
+)
 
 from ..common.causes import DIVIDED, DOWN, ISOLATED, anywhere
 from ..common.streams import running_meta_stores, subject_of
@@ -34,6 +42,7 @@ _ASK_FOR_PEERS = Remedy("Find out whether all nodes are peers, with the system a
 _IN_META_LOG = "log of the meta group"
 
 
+@about_members
 @check(
     "JS018",
     name="members-missing",

@@ -39,6 +39,7 @@ from symphony_doctor.internal_api import (
     NODE_DOWN,
     Blocker,
     StoreDamages,
+    about_members,
     denied_data,
     gaps_of,
     is_absent,
@@ -80,6 +81,7 @@ from .former_cluster import streams_by_former_name
 
 
 @one_sample("only an operator changes a setting")
+@about_members
 @check(
     "JS001",
     name="replicas-too-low",

@@ -85,6 +85,8 @@ class Check(Struct, frozen=True):
     why_one_sample: str = ""
     """only for built-in checks of live state: the reason why their findings need no second sample"""
     traits: Traits = DEFAULT_TRAITS
+    is_about_members: bool = False
+    """only for built-in checks: it does not apply to a single instance, or before a cluster has formed around one"""
 
     def __post_init__(self) -> None:
         """Validate every field that the engine and the reports rely on."""

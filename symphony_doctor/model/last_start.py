@@ -28,6 +28,7 @@ from symphony_doctor.model.identity import Located
 from symphony_doctor.model.listeners import ALL_INTERFACES, LOOPBACK_HOSTS
 from symphony_doctor.model.log import Log
 from symphony_doctor.model.lookup import items_of
+from symphony_doctor.model.names import is_server_id
 from symphony_doctor.model.units import unit_start
 
 OPEN_FILES: Final = "the open files of the server"
@@ -147,7 +148,8 @@ def values_in_use(node: Node) -> dict[str, Located[str]]:
     log = logged_start(node)
     if log is not None and (logged := log.started_with) is not None:
         texts = {
-            SERVER_NAME: log.server_name,
+            # a server without a name logs its ID instead
+            SERVER_NAME: "" if is_server_id(log.server_name) else log.server_name,
             STORE_DIR: posixpath.dirname(logged.store),
             JETSTREAM: "true" if logged.store else "",
             RESOLVER_DIR: logged.resolver_directory,

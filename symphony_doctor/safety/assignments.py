@@ -12,6 +12,7 @@ from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.evidence import Missing, Seen
 from symphony_doctor.model.jetstream import Assignment, MetaStore, Stream, StreamState
 from symphony_doctor.model.lookup import is_healthy, items_of, meta_leader, reported_streams
+from symphony_doctor.model.membership import is_single_instance
 from symphony_doctor.model.names import is_account_key
 from symphony_doctor.model.peers import server_name_of
 from symphony_doctor.model.quorum import quorum_of
@@ -198,7 +199,8 @@ class Assignments:
     def _unassigned_on(self, node: Node) -> list[StreamKey]:
         """Return the streams on a node's disk that the meta group will not know after the node's next start.
 
-        The result is empty if the assignments of the meta group are unknown.
+        The result is empty if the assignments of the meta group are unknown, except for a single instance: no meta
+        group has ever assigned its streams.
         """
         if not will_be_clustered(node, self._cluster) or has_unusable_system_account(node):
             return []  # the node will run without a meta group, or will not start at all
@@ -208,7 +210,7 @@ class Assignments:
         # the streams that its server has not loaded or runs without a Raft group, or that its own meta log lacks
         candidates = self._possibly_unassigned_on(node)
         if not candidates or self.assignments is None:
-            return []
+            return candidates if is_single_instance(node) else []
         return [key for key in candidates if key not in self.assignments]
 
     def _possibly_unassigned_on(self, node: Node) -> list[StreamKey]:

@@ -378,9 +378,9 @@ def _reports_no_route(node: Node) -> bool:
 def refusals_of_stop(effects: StopEffects) -> Iterator[GateRefusal]:
     """Yield all reasons not to stop nodes, the worst first."""
     if not effects.keeps_quorum and not effects.depends_on_unknown_peers:
-        counts = f"{plural(effects.peers_left, 'node')} would remain up, {effects.peers_needed} are needed"
-        advice = "Add a third node first" if effects.is_whole_pair else "Start the nodes that are down first"
-        yield GateRefusal(RefusalKind.QUORUM, f"Quorum: {counts}, so all writes would stop", advice=advice)
+        needed = "1 is needed" if effects.peers_needed == 1 else f"{effects.peers_needed} are needed"
+        text = f"Quorum: {plural(effects.peers_left, 'node')} would remain up, {needed}, so all writes would stop"
+        yield GateRefusal(RefusalKind.QUORUM, text, advice=effects.quorum_advice)
     elif not effects.keeps_quorum:
         yield GateRefusal(RefusalKind.UNKNOWN, "Unknown: whether enough other nodes are up to keep the quorum")
     yield from _refusals_of_data_loss(effects)

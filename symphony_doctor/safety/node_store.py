@@ -16,6 +16,7 @@ from symphony_doctor.model.identity import Token
 from symphony_doctor.model.instance import DeniedData
 from symphony_doctor.model.jetstream import Assignment, MetaStore, Store, StreamConfig, StreamState, UnusedStore
 from symphony_doctor.model.lookup import is_healthy, items_of, reported_streams
+from symphony_doctor.model.membership import is_single_instance, runs_alone
 from symphony_doctor.model.raft import peer_id
 from symphony_doctor.model.store_paths import is_same_path, normalized
 from symphony_doctor.safety.next_start import store_in_use
@@ -142,6 +143,11 @@ def will_be_clustered(node: Node, cluster: Cluster) -> bool:
     if isinstance(node.jetstream, Seen):
         return node.jetstream.value.meta is not None
     return cluster.size >= _MIN_CLUSTER_SIZE
+
+
+def awaits_cluster_start(node: Node, cluster: Cluster) -> bool:
+    """Tell whether a server still runs alone, although its nats.config has routes."""
+    return runs_alone(node) and will_be_clustered(node, cluster)
 
 
 def store_change(node: Node) -> tuple[str, str] | None:
@@ -348,9 +354,9 @@ def is_missing_from_peers(node: Node) -> bool:
 
 
 def is_renamed(node: Node) -> bool:
-    """Tell whether a running server gets another name at its next start; false if either name is unknown."""
+    """Tell whether a running member gets another name at its next start; false if either name is unknown."""
     server = node.server if isinstance(node.server, Seen) else node.greeting
-    if not isinstance(server, Seen) or not isinstance(node.nats_config, Seen):
+    if not isinstance(server, Seen) or not isinstance(node.nats_config, Seen) or is_single_instance(node):
         return False
     configured_name = node.nats_config.value.server_name
     running_name = server.value.server_name

@@ -347,6 +347,11 @@ class Prediction(WholeCopies):
                 names.append(node.name)
         return tuple(names)
 
+    @property
+    def has_only_blank_stores(self) -> bool:
+        """Tell whether the files of some nodes were read, and nothing shows a stream."""
+        return not self._cluster.streams and any(node.directory is not None for node in self._cluster.nodes)
+
     @cached_property
     def store_changes(self) -> Mapping[str, tuple[str, str]]:
         """By node name, the paths of the store with its streams and of the one for its next start, if these differ."""

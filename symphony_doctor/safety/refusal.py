@@ -78,11 +78,12 @@ def describe_risk(loss: PredictedLoss | PossibleLoss) -> str:
     }[loss.danger]
 
 
-def preconditions(operation: Operation, forecast: Forecast) -> tuple[str, ...]:
+def preconditions(operation: Operation, forecast: Forecast, *, may_be_unformed: bool = False) -> tuple[str, ...]:
     """Return what a person must verify by hand before a step whose ``forecast`` cannot exclude a loss of data.
 
     The forecast lists the nodes about which evidence is missing. One task covers the nodes that once ran under
     another node's name, and so may have a second copy of a stream. Another task covers all the other listed nodes.
+    ``may_be_unformed`` means that the stores which were read are blank, so that those nodes may have run alone so far.
     """
     renamed_nodes = [node for node, missing in forecast.unknown if missing == UNKNOWN_SECOND_COPIES]
     other_nodes = ", ".join(
@@ -96,6 +97,8 @@ def preconditions(operation: Operation, forecast: Forecast) -> tuple[str, ...]:
         )
     if other_nodes:
         tasks.append(_task_for_unknown_data(operation, other_nodes))
+    if other_nodes and may_be_unformed and operation is Operation.START:
+        tasks.append("Do not start a node that has run as a single instance: it deletes its streams. Use `join`")
     return tuple(tasks)
 
 

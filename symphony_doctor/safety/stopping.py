@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from typing import Final
 
 from msgspec import Struct
 from msgspec.structs import replace
 
 from symphony_doctor.model.access import Means
 from symphony_doctor.model.cluster import Cluster, Node
-from symphony_doctor.model.command import Operation
+from symphony_doctor.model.command import Operation, repair_advice
 from symphony_doctor.model.container_files import loses_data
 from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.jetstream import Stream
@@ -30,8 +29,6 @@ from symphony_doctor.safety.only_copies import DataPlacement, OnlyCopy, PlacedCo
 from symphony_doctor.safety.prediction import PossibleLoss, PredictedLoss, Prediction
 from symphony_doctor.safety.rejoining import expired_operator, route_certificate_doubt, route_certificate_flaw
 from symphony_doctor.safety.unit_faults import blocking_unit_fault
-
-_NODES_IN_PAIR: Final = 2
 
 
 class StoppedStream(Struct, frozen=True):
@@ -88,8 +85,8 @@ class StopEffects(Struct, frozen=True):
     """nodes whose server may not come back, because another user owns a part of its data"""
     wrong_units: tuple[str, ...] = ()
     """for each node whose systemd unit would not bring it back, a clause with the reason"""
-    is_whole_pair: bool = False
-    """the cluster has two nodes, and neither is down"""
+    quorum_advice: str = ""
+    """what must change before the quorum can spare these nodes"""
     awaited_pods: tuple[tuple[str, str], ...] = ()
     """nodes whose StatefulSet would not create their pod again, each with the pod that it waits for"""
     failing_template: tuple[tuple[str, str], ...] = ()
@@ -160,6 +157,7 @@ def stopping(cluster: Cluster, names: Iterable[str], *, is_preview: bool = False
         nodes=nodes,
         peers_left=certainly_up,
         peers_needed=quorum.needed,
+        quorum_advice=_quorum_advice(cluster, quorum),
         remote_peers=len(quorum.remote),
         depends_on_unknown_peers=depends_on_unknown_peers,
         unavailable=tuple(stream_effects.unavailable),
@@ -208,6 +206,17 @@ def _peers_left(cluster: Cluster, quorum: Quorum, nodes: tuple[str, ...]) -> tup
     return certainly_up, possibly_up
 
 
+def _quorum_advice(cluster: Cluster, quorum: Quorum) -> str:
+    """Return what gives a quorum a node to spare. That depends on why it has none."""
+    if not all(node.is_up for node in cluster.nodes) or quorum.remote:
+        return "Start the nodes that are down first"
+    if quorum.size > cluster.size:
+        return f"Remove the stale peer first: {repair_advice()}"
+    if cluster.size == cluster.majority:
+        return "With fewer than 3 nodes, every stop is an outage. Add nodes with `join`"
+    return "Stop fewer nodes at a time"
+
+
 def _with_next_start(effects: StopEffects, cluster: Cluster, running: list[Node]) -> StopEffects:
     """Return the ``effects`` of a stop, completed with the state of its nodes and the reasons why they may not return.
 
@@ -216,7 +225,6 @@ def _with_next_start(effects: StopEffects, cluster: Cluster, running: list[Node]
     targets = [node for node in cluster.nodes if node.name in effects.nodes]
     failing_template = _pods_that_would_get_failing_template(cluster, targets)
     unit_faults = _reasons_by_node(cluster, running, blocking_unit_fault)
-    is_whole_pair = len(cluster.nodes) == _NODES_IN_PAIR and not any(node.is_down for node in cluster.nodes)
     return replace(
         effects,
         # nodes that are down already, and nodes that would have to begin loading their streams again
@@ -226,7 +234,6 @@ def _with_next_start(effects: StopEffects, cluster: Cluster, running: list[Node]
         unstartable=_names_where(running, _has_unstartable_configuration),
         denied=_names_where(running, _may_be_denied_its_data),
         wrong_units=tuple(fault for _, fault in unit_faults),
-        is_whole_pair=is_whole_pair,
         # pods that would not return: their StatefulSet waits for another pod, or has a template that fails
         awaited_pods=_reasons_by_node(cluster, running, _awaited_pod),
         failing_template=failing_template,

@@ -23,6 +23,7 @@ from symphony_doctor.model.jetstream import Assignment, StoreLayout, Stream, unl
 from symphony_doctor.model.keys import system_account
 from symphony_doctor.model.log import FatalReason
 from symphony_doctor.model.lookup import hangs, is_last_peer, items_of
+from symphony_doctor.model.membership import is_single_instance, runs_alone
 from symphony_doctor.model.unloaded import reloadable_replicas, unloaded_streams
 from symphony_doctor.model.words import join_names
 from symphony_doctor.safety.next_start import store_in_use
@@ -141,10 +142,10 @@ class StoreDamages:
         return is_member and will_be_clustered(node, self._cluster)
 
     def _is_outside_meta_group(self, node: Node) -> bool:
-        """Tell whether a node is known to have JetStream disabled, or another system account than the cluster."""
+        """Tell whether a node is a single instance, or has JetStream disabled or another system account."""
         is_disabled = isinstance(node.jetstream_enabled, Seen) and not node.jetstream_enabled.value
         is_foreign = isinstance(node.system_account, Seen) and node.system_account.value != self._system_account
-        return is_disabled or is_foreign
+        return is_disabled or is_foreign or (runs_alone(node) and is_single_instance(node))
 
     def _torn_streams(self, node: Node) -> Iterator[TornStream]:
         """Yield the file streams of a node whose messages or Raft log are missing from its disk.

@@ -23,11 +23,12 @@ from symphony_doctor.common.polling import poll
 from symphony_doctor.formats.nats import nkey
 from symphony_doctor.model.action import Refusal, RepairFailed, RepairRefused
 from symphony_doctor.model.cluster import Cluster, Node
-from symphony_doctor.model.command import Operation, doctor_line
+from symphony_doctor.model.command import Operation, doctor_line, repair_advice
 from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.identity import Token
 from symphony_doctor.model.keys import newest_token, system_account
 from symphony_doctor.model.lookup import by_key, items_of
+from symphony_doctor.model.membership import is_unformed
 from symphony_doctor.model.offers import node_options
 from symphony_doctor.model.words import first_few, join_names, plural
 from symphony_doctor.safety.gate import Gate, RefusalKind, causes_of
@@ -321,6 +322,8 @@ def _refusal_advice(
     node that is not permanently lost, name a service command, save or give up the data that a restart would lose, or
     repair the fault that the refusal has named.
     """
+    if is_unformed(gate.cluster) and gate.cluster.size > 1:
+        return repair_advice()  # only `fix` can restart an instance that has got its cluster block
     alternatives = [name for name in unread_key_candidates(gate.cluster, access) if name not in lost_nodes]
     if alternatives:
         return f"With {node_options()}, the doctor could use {join_names(alternatives)}"

@@ -5,12 +5,15 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from itertools import chain
 
+from msgspec.structs import replace
+
 from symphony_doctor.diagnosis.assemble.missing_reasons import better_reason
 from symphony_doctor.model.accounts import AccountFile
 from symphony_doctor.model.cluster import HeldStream, Node
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
 from symphony_doctor.model.jetstream import MetaStore, StreamDirectory, StreamListing, StreamState
 from symphony_doctor.model.lookup import items_of
+from symphony_doctor.model.membership import runs_alone
 from symphony_doctor.model.raft import peer_id
 from symphony_doctor.model.server import Running
 
@@ -74,7 +77,7 @@ def streams_of(
     is_up = isinstance(running, Seen) and running.value.up
     has_other_sources = node_data.meta is not None or bool(node_data.listings)
     if is_up and has_other_sources and isinstance(name, Seen):
-        return _with_placed_streams(on_disk, name.value, node_data)
+        return _with_placed_streams(on_disk, name.value, node_data, is_alone=runs_alone(node))
     return on_disk
 
 
@@ -91,7 +94,7 @@ def _streams_on_disk(node: Node, why_unreported: Missing, node_data: NodeData) -
 
 
 def _with_placed_streams(
-    on_disk: Evidence[tuple[HeldStream, ...]], server_name: str, node_data: NodeData
+    on_disk: Evidence[tuple[HeldStream, ...]], server_name: str, node_data: NodeData, *, is_alone: bool
 ) -> Seen[tuple[HeldStream, ...]]:
     """Return the streams on a node's disk, plus those that the meta group's log or STREAM.LIST place on its server.
 
@@ -100,7 +103,8 @@ def _with_placed_streams(
     full.
     """
     stored_streams = on_disk.value if isinstance(on_disk, Seen) else ()
-    streams = _last_entry_of_each_stream(chain(stored_streams, _placed_on(server_name, node_data)))
+    placed_streams = _led_alone(server_name, node_data) if is_alone else _placed_on(server_name, node_data)
+    streams = _last_entry_of_each_stream(chain(stored_streams, placed_streams))
     failed_listing = _first_failed_listing(node_data)
     if node_data.meta is not None:
         where = on_disk.where if isinstance(on_disk, Seen) else node_data.meta.where
@@ -139,5 +143,12 @@ def _placed_on(server_name: str, node_data: NodeData) -> Iterator[HeldStream]:
 def _is_reported_by(server_name: str, state: StreamState) -> bool:
     if state.leader:
         return state.leader == server_name
-    # a server that runs alone names neither a leader nor replicas
-    return not state.replicas or any(replica.name == server_name and not replica.offline for replica in state.replicas)
+    return any(replica.name == server_name and not replica.offline for replica in state.replicas)
+
+
+def _led_alone(server_name: str, node_data: NodeData) -> Iterator[HeldStream]:
+    """Yield the listed streams of a server that runs alone. It leads them all, but says so only in JSZ."""
+    for listing in node_data.listings:
+        for state in items_of(listing.streams):
+            if not state.replicas and state.leader in {"", server_name}:
+                yield HeldStream(state.account, state.config, replace(state, leader=server_name))

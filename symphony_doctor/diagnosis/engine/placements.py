@@ -236,7 +236,8 @@ class _PlacementBuilder:
         if node.name in stream.listed_by or node.name in stream.directories:
             return CopyState.HELD
         if self._is_known_to_lack(node, stream):
-            belongs_on_all_nodes = stream.config.num_replicas >= self._cluster.size
+            # with an assignment, one of the replicas can be on a stale peer
+            belongs_on_all_nodes = not stream.assigned and stream.config.num_replicas >= self._cluster.size
             return CopyState.ABSENT if belongs_on_all_nodes or node.name in stream.assigned else CopyState.NONE
         if node.name in stream.assigned:
             return CopyState.HELD

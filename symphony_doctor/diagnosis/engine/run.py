@@ -18,6 +18,7 @@ from symphony_doctor.model.cluster import CLUSTER_KINDS, NO_BACKUPS, Cluster, Ki
 from symphony_doctor.model.evidence import EvidenceMissing, EvidenceState, Missing, Reason
 from symphony_doctor.model.finding import Finding, Gap
 from symphony_doctor.model.lookup import by_key
+from symphony_doctor.model.membership import is_unformed
 from symphony_doctor.model.probe import is_probe_stream
 from symphony_doctor.model.report import CheckResult, CheckStatus
 
@@ -28,6 +29,7 @@ MAX_FINDINGS = 100_000
 """The findings and gaps after which a check counts as endless. In a large cluster, two for each stream are allowed."""
 
 _NO_NODE = Missing.of(Reason.NO_CONNECTION, detail="no node found")
+_NO_CLUSTER = Missing.of(Reason.NOT_CLUSTERED)
 
 _UNPROVEN = frozenset(EvidenceState) - {EvidenceState.ABSENT, EvidenceState.NOT_ASKED}
 
@@ -129,6 +131,8 @@ def _nodes_without_gaps(gaps: Iterable[Gap], cluster: Cluster) -> tuple[str, ...
 
 def _applies(check: Check, cluster: Cluster) -> bool:
     """Tell whether the cluster has what a check is about. One that does not apply is not shown as skipped."""
+    if check.is_about_members and is_unformed(cluster):
+        return False
     if Kind.BACKUPS in check.needs and cluster.backups == NO_BACKUPS:
         return False
     return Kind.POD not in check.needs or _has_pods(cluster)
@@ -174,6 +178,8 @@ def _run_check(check: Check, cluster: Cluster, thresholds: Mapping[str, float]) 
     if not cluster.nodes and not _works_without_nodes(check):
         # the check would find nothing, and so would seem to pass
         return _CheckOutput(findings=(), gaps=(Gap(None, _NO_NODE),), crash="", seconds=0.0)
+    if check.is_about_members and is_unformed(cluster):
+        return _CheckOutput(findings=(), gaps=(Gap(None, _NO_CLUSTER),), crash="", seconds=0.0)
     findings: list[Finding] = []
     gaps: list[Gap] = []
     interned_parts: dict[Any, Any] = {}  # equal parts of findings share one object, to save memory

@@ -155,7 +155,8 @@ def _with_prediction_checked(
         if first_risk is None:
             continue
         if not isinstance(first_risk, PredictedLoss):
-            return with_precondition(remedy, *preconditions(operation, forecast))
+            tasks = preconditions(operation, forecast, may_be_unformed=prediction.has_only_blank_stores)
+            return with_precondition(remedy, *tasks)
         is_known_node = first_risk.node in prediction.node_names
         # the reason should have the name that the operator knows
         name = first_risk.node if is_known_node else prediction.peer_name(first_risk.node)

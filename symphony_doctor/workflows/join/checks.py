@@ -186,7 +186,8 @@ async def _cluster_from_files(nodes: Sequence[PlannedNode], session: ChangeSessi
     """Return the cluster that the files of the nodes describe, now or as planned."""
     places = tuple(replace(node.shell.place, name=node.name) for node in nodes)
     environment = nodes[0].shell.environment
-    request = Request(directories=places, network=False, environment=environment, read_logs=False)
+    # the logs show what Symphony adds to nats.config
+    request = Request(directories=places, network=False, environment=environment)
     hosts = _PlannedHosts(await _planned_files(nodes), environment) if is_planned else NodeHosts(environment)
     try:
         evidence = await gather(session.with_retries(request), session.dialogue.secrets, hosts)

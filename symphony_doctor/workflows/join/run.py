@@ -38,6 +38,7 @@ from symphony_doctor.model.command import shell_line
 from symphony_doctor.model.evidence import Missing, Seen
 from symphony_doctor.model.words import first_few
 from symphony_doctor.safety.gate import OUTAGE, Gate
+from symphony_doctor.safety.node_store import awaits_cluster_start
 from symphony_doctor.sources.nats.credentials import Credentials
 from symphony_doctor.workflows.access_step import (
     accounts_needing_keys,
@@ -211,11 +212,12 @@ def _join_session_within_fix(fix_session: ChangeSession, system_credentials: Cre
 
 
 def _should_restart_for_key(primary_only: Cluster, session: ChangeSession) -> bool:
-    """Tell whether the primary lacks the key of the system account, and a restart for it would cost nothing."""
+    """Tell whether the primary lacks the key of the system account, and must get it while the others are stopped."""
     is_clustered = any(isinstance(node.greeting, Seen) and node.greeting.value.cluster for node in primary_only.nodes)
     # a clustered server without a quorum serves nothing
     is_idle = is_clustered and not Gate(session.cluster).has_quorum
-    return is_idle and lacks_system_account(primary_only, session.access)
+    awaits_restart = any(awaits_cluster_start(node, session.cluster) for node in primary_only.nodes)
+    return (is_idle or awaits_restart) and lacks_system_account(primary_only, session.access)
 
 
 def _is_interrupted(record: JoinRecord) -> bool:

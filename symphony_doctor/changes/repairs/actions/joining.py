@@ -4,11 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from msgspec.structs import replace
+
 from symphony_doctor.changes.repairs.actions._shared import missing_parameters
 from symphony_doctor.model.action import Action, ActionIO, ActionStep, Refusal
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.container_files import is_in_container
 from symphony_doctor.model.finding import Risk
+from symphony_doctor.safety.node_store import awaits_cluster_start
 from symphony_doctor.safety.server_files import untested_version_refusal, versions_in
 
 
@@ -23,23 +26,28 @@ def _plan(parameters: Mapping[str, str], cluster: Cluster) -> tuple[ActionStep, 
         return Refusal(reason)
     primary = parameters["primary"]
     others = tuple(node.name for node in cluster.nodes if node.name != primary)
-    if not others or cluster.node(primary) is None:
+    primary_node = cluster.node(primary)
+    if not others or primary_node is None:
         return Refusal(f"{primary} is not a node of a cluster with several nodes")
-    return (
-        ActionStep(
-            action="cluster.join",
-            parameters=(("nodes", ",".join((primary, *others))),),
-            title=f"Join {', '.join(others)} to {primary}, and keep all its streams",
-            where=", ".join((primary, *others)),
-            changes=(
-                f"all nodes get the identity and the data of {primary}; their old files are kept",
-                "the join takes about a minute, and the nodes stop for some seconds of it",
-                "without credentials, the system account gets a lasting signing key, with one more restart",
-                "other accounts without credentials get a temporary signing key",
-            ),
-            risk=Risk.DISRUPTIVE,
+    step = ActionStep(
+        action="cluster.join",
+        parameters=(("nodes", ",".join((primary, *others))),),
+        title=f"Join {', '.join(others)} to {primary}, and keep all its streams",
+        where=", ".join((primary, *others)),
+        changes=(
+            f"all nodes get the identity and the data of {primary}; their old files are kept",
+            "the join takes about a minute, and the nodes stop for some seconds of it",
+            "without credentials, the system account gets a lasting signing key, with one more restart",
+            "other accounts without credentials get a temporary signing key",
         ),
+        risk=Risk.DISRUPTIVE,
     )
+    has_system_login = any(login.means.is_system and login.failure is None for login in cluster.access)
+    if has_system_login or not awaits_cluster_start(primary_node, cluster):
+        return (step,)
+    # the restart for the key loads the cluster block, and only the system account could have saved the memory before
+    cost = f"{primary} serves nothing from that restart until the join ends, and its streams in memory become empty"
+    return (replace(step, changes=(*step.changes, cost), risk=Risk.DESTRUCTIVE, confirm=primary),)
 
 
 async def _apply(step: ActionStep, action_io: ActionIO) -> str:
