@@ -28,6 +28,9 @@ from symphony_doctor.sources.remote.session import LIMIT, RemoteSession
 _MAX_CACHED_BYTES: Final = 16 * 1024
 """Bytes up to which a file is kept when its directory is listed."""
 
+_VERBS_OF_TEXTS: Final = frozenset("AEIJKQTUX")
+"""Queries for the output of a program. An unanswered one would be repeated until the read fails."""
+
 _MAX_LINKS: Final = 20
 _UNKNOWN: Final = PathStatus("x", readable=False)
 _NOT_FOUND_MESSAGES: Final = (b"Could not find the file", b"No such container:path", b"not a directory")
@@ -110,9 +113,9 @@ class _Archives:
     def answer(self, facts: HostFacts, asks: tuple[Query, ...], deadline: Deadline) -> None:
         """Add the answers to some queries to ``facts`` by means of ``docker cp``, for a container without a shell.
 
-        The verb of a query is one letter. G reads the ends of logs. D (disks), V (processes), O (owners), Y (trees) and
-        M (change times) need a shell, so they are recorded as unknown. L lists a directory, and any other verb asks for
-        the status or the content of a path.
+        The verb of a query is one letter. G reads the ends of logs. D (disks), V (processes), O (owners), Y (trees),
+        M (change times) and the texts need a shell, so they are recorded as unknown. L lists a directory, and any other
+        verb asks for the status or the content of a path.
         """
         self._deadline = deadline
         # listings come first, because one copy of a directory answers all queries below it
@@ -129,6 +132,8 @@ class _Archives:
                 facts.trees[query.path] = None
             elif query.verb == "M":
                 facts.changed[query.path] = None
+            elif query.verb in _VERBS_OF_TEXTS:
+                facts.texts[query] = b""
             elif query.path:
                 self._describe(facts, query.verb, query.path)
 
