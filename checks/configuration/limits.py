@@ -29,8 +29,6 @@ from symphony_doctor.api import (
     groups,
 )
 from symphony_doctor.internal_api import (
-    Acceptance,
-    acceptance,
     by_key,
     effective,
     node_finding,
@@ -90,7 +88,7 @@ def jetstream_limits(cluster: Cluster) -> Iterator[Finding | Gap]:
     How it is seen: max_mem and max_file in the jetstream block of every nats.config, and the stored and reserved sizes
     that each server reports (JSZ). Without nats.config, the doctor reports a server whose limit is less than half of
     another's. A max_file above the size of the disk is information only. So is a limit that no file sets, because
-    Symphony may set it.
+    Symphony may set it, unless the servers' limits differ by that much.
 
     What else it could be: nodes with less memory or disk than the others, limited on purpose. If the lower limit is in
     the newer file and its node works, you choose between the two values, as for CF008.
@@ -110,7 +108,7 @@ def jetstream_limits(cluster: Cluster) -> Iterator[Finding | Gap]:
     for limit in _LIMITS:
         if file_limits:
             sizes = {name: limits[limit] for name, limits in file_limits.items()}
-            yield from _compare_limit_in_files(cluster, limit, sizes, too_small)
+            yield from _compare_limit_in_files(cluster, limit, sizes, live, too_small)
         else:
             # no nats.config was read, so only the servers' reports can be compared
             yield from _compare_reported_limit(cluster, limit, live)
@@ -132,7 +130,11 @@ def _limits_in_files(configs: Mapping[str, Seen[NatsConfig]]) -> _FileLimits:
 
 
 def _compare_limit_in_files(
-    cluster: Cluster, limit: str, sizes: _Sizes, too_small: Container[tuple[str, str]]
+    cluster: Cluster,
+    limit: str,
+    sizes: _Sizes,
+    live: Mapping[str, Seen[JetStream]],
+    too_small: Container[tuple[str, str]],
 ) -> Iterator[Finding]:
     """Yield a finding for the nodes that do not set a limit, and one for those that set it differently from the rest.
 
@@ -140,14 +142,11 @@ def _compare_limit_in_files(
     gets one finding, and such a value must not be copied.
     """
     unset_nodes = tuple(sorted(name for name, size in sizes.items() if size.value is None))
-    # If the servers have started with such files, Symphony may set the limit. Only their reports would show otherwise.
-    may_be_set = len(unset_nodes) == len(sizes) and all(
-        acceptance(node) is Acceptance.STARTED and not isinstance(node.jetstream, Seen)
-        for node in cluster.nodes
-        if node.name in unset_nodes
-    )
-    if unset_nodes and not may_be_set:
+    if unset_nodes:
         finding = _unset_limit_finding(limit, unset_nodes, sizes)
+        if finding.is_precaution and not _nodes_below_half_of_largest(_reported_limits(limit, live)):
+            # nothing shows that any node has another limit than these, and Symphony may set it
+            finding = replace(finding, detail=f"Symphony may set it. {finding.detail}", severity=Severity.INFO)
         yield _with_computed_limit(cluster, limit, finding, too_small)
     comparable = {
         name: size for name, size in sizes.items() if name not in unset_nodes and (limit, name) not in too_small
@@ -164,10 +163,7 @@ def _compare_reported_limit(cluster: Cluster, limit: str, live: Mapping[str, See
     Without nats.config, smaller differences prove nothing: servers that compute the limit follow the size of their
     disks. The finding names the minority, whether its limit is the lower or the higher one.
     """
-    sizes: _Sizes = {}
-    for name, jetstream in live.items():
-        if jetstream.value.enabled:
-            sizes[name] = Seen(_usage_of(jetstream.value, limit).allowed, jetstream.where)
+    sizes = _reported_limits(limit, live)
     lower_nodes = _nodes_below_half_of_largest(sizes)
     if not lower_nodes:
         return
@@ -175,6 +171,14 @@ def _compare_reported_limit(cluster: Cluster, limit: str, live: Mapping[str, See
         yield _unequal_limit_finding(limit, lower_nodes, sizes)
     else:
         yield _higher_limit_finding(cluster, limit, lower_nodes, sizes)
+
+
+def _reported_limits(limit: str, live: Mapping[str, Seen[JetStream]]) -> _Sizes:
+    return {
+        name: Seen(_usage_of(jetstream.value, limit).allowed, jetstream.where)
+        for name, jetstream in live.items()
+        if jetstream.value.enabled
+    }
 
 
 def _nodes_below_half_of_largest(sizes: _Sizes) -> tuple[str, ...]:
@@ -240,7 +244,7 @@ def _limit_evidence(limit: str, sizes: _Sizes, expected: str) -> tuple[EvidenceE
 def _unset_limit_finding(limit: str, nodes: tuple[str, ...], sizes: _Sizes) -> Finding:
     """Return the finding for ``nodes`` that do not set a limit. The remedy copies the largest limit of another node.
 
-    If no node sets the limit, the finding is only a note. Otherwise these nodes may have lost the setting.
+    If no node sets the limit, the finding is only a precaution. Otherwise these nodes may have lost the setting.
     """
     resource = "memory" if limit == "max_mem" else "disk space that is free at the start"
     largest = max((size.value for size in sizes.values() if size.value), default=0)
@@ -254,10 +258,7 @@ def _unset_limit_finding(limit: str, nodes: tuple[str, ...], sizes: _Sizes) -> F
         evidence=_limit_evidence(limit, sizes, f"{limit} in the jetstream block"),
         remedies=copy_key(nodes, change, key=f"jetstream.{limit}", model=model),
     )
-    if largest:
-        return finding
-    detail = f"Unless Symphony sets it, a server takes 75 % of the {resource}, so the limit can differ and change."
-    return replace(finding, detail=detail, severity=Severity.INFO, is_precaution=True)
+    return replace(finding, is_precaution=not largest)
 
 
 def _with_computed_limit(
