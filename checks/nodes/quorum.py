@@ -56,7 +56,7 @@ from ..common.pods import has_no_pod
 from ..common.route_targets import host_of
 from ..common.streams import PAIR
 from ..common.wording import listing, verb
-from ..remedies.commands import rescue
+from ..remedies.commands import LIST_SERVERS, rescue
 from ..remedies.lost_machines import give_up_nodes, removal_loss, replace_machines
 from ..remedies.network import dial_failure
 from ..remedies.replacing import form_again, has_no_stream
@@ -562,5 +562,5 @@ def even_cluster(cluster: Cluster) -> Iterator[Finding | Gap]:
             EvidenceEntry(node.name, "", "an odd number of nodes", f"found in: {', '.join(node.known_from)}")
             for node in cluster.nodes
         ),
-        remedies=Remedy(resize, ()),
+        remedies=Remedy(resize, (LIST_SERVERS,)),
     )

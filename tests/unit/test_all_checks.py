@@ -58,7 +58,8 @@ def test_a_healthy_cluster_passes(code: str) -> None:
 @pytest.mark.parametrize("nodes", [1, 5])
 @pytest.mark.parametrize("code", CODES)
 def test_other_sizes_pass(code: str, nodes: int) -> None:
-    assert judge(code, healthy(nodes)).result.status is CheckStatus.PASSED
+    applies = nodes > 1 or not installed_check(code).is_about_members
+    assert judge(code, healthy(nodes)).result.status is (CheckStatus.PASSED if applies else CheckStatus.SKIPPED)
 
 
 @pytest.mark.parametrize("code", CODES)

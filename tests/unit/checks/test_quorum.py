@@ -26,9 +26,9 @@ def down(cluster: Cluster, *names: str) -> Cluster:
     return cluster
 
 
-@pytest.mark.parametrize("nodes", [1, 2, 3, 4, 5])
+@pytest.mark.parametrize("nodes", [2, 3, 4, 5])
 def test_qu001_absent_with_all_nodes_up(nodes: int) -> None:
-    """Clusters of one to five nodes, all of them up."""
+    """Clusters of two to five nodes, all of them up."""
     assert silent("QU001", healthy(nodes))
 
 
@@ -59,9 +59,9 @@ def test_qu001_fault_in_clusters_of_all_sizes(nodes: int, lost: int, title: str)
     assert silent("QU002", cluster)
 
 
-@pytest.mark.parametrize("nodes", [1, 2, 3, 4, 5])
+@pytest.mark.parametrize("nodes", [2, 3, 4, 5])
 def test_qu002_absent_with_all_nodes_up(nodes: int) -> None:
-    """Clusters of one to five nodes: with two, both are the majority and none is down."""
+    """Clusters of two to five nodes: with two, both are the majority and none is down."""
     assert silent("QU002", healthy(nodes))
 
 
@@ -221,9 +221,9 @@ def test_a_server_that_hangs_is_restarted_if_that_loses_nothing():
     assert only("QU002", hanging("node2")).remedies[0].title.startswith("Restart Symphony on node2")
 
 
-def test_qu001_near_miss_nobody_is_left_to_be_rescued() -> None:
-    """Of one node none is up: there is nobody to force a quorum among."""
-    finding = only("QU001", down(healthy(1), "node1"))
+def test_a_single_instance_that_is_down_has_no_quorum_to_rescue() -> None:
+    finding = only("QU004", down(healthy(1), "node1"))
+    assert finding.severity is Severity.CRITICAL
     assert [remedy for remedy in finding.remedies if remedy.action == "meta.rescue"] == []
 
 

@@ -18,9 +18,9 @@ from .judging import found, from_files, only, silent, skipped, with_streams
 from .stream_states import jobs, plus, seen_by_leader, with_directory, without_directory
 
 
-@pytest.mark.parametrize("nodes", [1, 2, 3, 4, 5])
+@pytest.mark.parametrize("nodes", [2, 3, 4, 5])
 def test_js001_absent_by_the_policy(nodes: int) -> None:
-    """R=1 on one and two nodes, R=3 on three and four, R=5 on five."""
+    """R=1 on two nodes, R=3 on three and four, R=5 on five."""
     assert silent("JS001", healthy(nodes))
 
 

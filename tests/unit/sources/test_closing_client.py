@@ -28,6 +28,7 @@ def test_unsent_data_is_no_error_at_the_end_of_a_reset_connection() -> None:
             await client._transport.readline()
         client._status = client.CONNECTED
         client._current_server = Mock()
+        client._flush_queue = asyncio.Queue()
         client._pending = [b"PING\r\n"]
         client._pending_data_size = 6
         await client.close()
