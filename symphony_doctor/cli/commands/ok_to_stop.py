@@ -83,12 +83,14 @@ def _require_nodes(cluster: Cluster, names: tuple[str, ...]) -> None:
 def _text(decision: StopEffects, names: tuple[str, ...], cluster: Cluster, request: Request) -> str:
     """Return the answer for a person. If it is unknown for lack of the system account, say how to get that."""
     from symphony_doctor.model.command import shell_line
+    from symphony_doctor.model.evidence import Missing, Reason
     from symphony_doctor.output.reports.stopping import scaling_lines, stopping_lines
     from symphony_doctor.safety.system_account_restart import reports_no_streams
     from symphony_doctor.workflows.next_command import credentials_command
 
     text = "\n".join(stopping_lines(decision, len(cluster.nodes)))
-    if decision.is_safe and decision.unknown and reports_no_streams(cluster):
+    reasons = {node.jetstream.reason for node in cluster.nodes if isinstance(node.jetstream, Missing)}
+    if decision.is_safe and decision.unknown and (Reason.NO_CREDENTIALS in reasons or reports_no_streams(cluster)):
         suggested = credentials_command(cluster, request)
         text += f"\nTo see all streams, run `{shell_line(*suggested)}` once." if suggested else "\nUse --creds FILE."
     return "\n".join((text, *scaling_lines(cluster, names)))
