@@ -13,7 +13,7 @@ If anything fails, the draw is discarded. The doctor then runs as root on node1,
 |---|---|---|
 | healthy | `run` | the status is 0, and no finding is above a note |
 | plan | `fix --dry-run`, with the options for restarts and keys | it shows no plan, and has the status of `run` |
-| stop | `ok-to-stop` of a peer | the answer is yes. "Unknown" is counted apart |
+| stop | `ok-to-stop` of a peer | the answer is yes. "Unknown" is counted apart, if system credentials make it yes |
 | bundle | `bundle collect`, `run --bundle` | the status and root causes are those of `run`, and no secret is inside |
 | stopped peer | `run` | a root cause names that peer, and there is no other |
 | fault | `run`, with one of the five main faults (`faults.py`) | the root cause is that fault, on its node |

@@ -87,9 +87,9 @@ def plan(dry_run: Output, run: Output) -> Iterator[Flaw]:
         yield Flaw(f"status {dry_run.status}", dry_run.last_lines)
 
 
-def stop(answer: Output) -> Iterator[Flaw]:
-    if answer.status == _UNKNOWN_STATUS:
-        yield Flaw("unknown", answer.last_lines, is_failure=False)
+def stop(answer: Output, *, has_credentials: bool) -> Iterator[Flaw]:
+    if answer.status == _UNKNOWN_STATUS and not has_credentials:
+        yield Flaw("unknown without credentials", answer.last_lines, is_failure=False)
     elif answer.status:
         yield Flaw("refused", answer.last_lines)
 

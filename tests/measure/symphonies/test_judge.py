@@ -59,9 +59,13 @@ def test_a_dry_run_may_neither_plan_nor_fail() -> None:
     assert kinds(judge.plan(Output(2, "Error"), run())) == ["status 2"]
 
 
-@pytest.mark.parametrize(("status", "expected"), [(0, []), (1, ["refused"]), (2, ["refused"]), (3, ["apart: unknown"])])
-def test_a_stop_may_not_be_refused(status: int, expected: list[str]) -> None:
-    assert kinds(judge.stop(Output(status, ""))) == expected
+@pytest.mark.parametrize(
+    ("status", "without_credentials", "with_credentials"),
+    [(0, [], []), (1, ["refused"], ["refused"]), (3, ["apart: unknown without credentials"], ["refused"])],
+)
+def test_a_stop_may_not_be_refused(status: int, without_credentials: list[str], with_credentials: list[str]) -> None:
+    assert kinds(judge.stop(Output(status, ""), has_credentials=False)) == without_credentials
+    assert kinds(judge.stop(Output(status, ""), has_credentials=True)) == with_credentials
 
 
 def test_a_bundle_has_the_verdict_of_the_cluster() -> None:

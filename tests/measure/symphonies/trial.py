@@ -114,7 +114,7 @@ class Trial:
         healthy = self._doctor("healthy", "run --ssh")
         self._judge("healthy", judge.healthy(healthy))
         self._judge("plan", judge.plan(self._doctor("plan", f"{_FIX} --dry-run"), healthy))
-        self._judge("stop", judge.stop(self._doctor("stop", f"ok-to-stop {_label(peer, healthy)} --ssh")))
+        self._ask_for_stop(_label(peer, healthy))
         self._doctor("bundle", "bundle collect --ssh --output healthy.tar.gz")
         of_bundle = self._doctor("bundle", "run --bundle healthy.tar.gz")
         in_bundle = judge.bundle(self._home / "healthy.tar.gz", self._secrets)
@@ -135,6 +135,15 @@ class Trial:
         if fault == faults.REPLICAS:
             self._diagnose("fault", cause, healthy)
         await self._repair(account, bucket)
+
+    def _ask_for_stop(self, node: str) -> None:
+        answer = self._doctor("stop", f"ok-to-stop {node} --ssh")
+        self._judge("stop", judge.stop(answer, has_credentials=False))
+        if answer.status:
+            credentials = Path(shutil.copy(self.lab.system_credentials, self._home / "for-stop"))
+            answer = self._doctor("stop", f"ok-to-stop {node} --ssh --creds {credentials.name}")
+            credentials.unlink()
+            self._judge("stop", judge.stop(answer, has_credentials=True))
 
     def _diagnose(self, step: str, cause: judge.Cause, healthy: Output) -> None:
         self._write(f"# {cause.text}\n")
