@@ -47,7 +47,7 @@ from symphony_doctor.model.instance import UnitStart
 from symphony_doctor.model.jetstream import OWN_NAME, MetaStore
 from symphony_doctor.model.keys import has_system_key
 from symphony_doctor.model.kubernetes import FILE_FIELDS, READINESS_FIELDS, GoverningService, Rollout, StatefulSet
-from symphony_doctor.model.last_start import Acceptance, acceptance, last_good_start
+from symphony_doctor.model.last_start import Acceptance, acceptance, last_good_start, values_in_use
 from symphony_doctor.model.listeners import ALL_INTERFACES, DEFAULT_UI_PORT
 from symphony_doctor.model.log import INTERNAL_CLIENT_CLOSED, QUOTA, ROUTE_ENDED, SLOW_CLIENT, START_FAILED, failed_path
 from symphony_doctor.model.log_history import EntryKind
@@ -138,6 +138,7 @@ from symphony_doctor.safety.node_store import (
     stored_replicated_streams,
 )
 from symphony_doctor.safety.only_copies import DataPlacement, OnlyCopy, lost_with
+from symphony_doctor.safety.prediction import PossibleLoss
 from symphony_doctor.safety.removal import MIN_FAULT_TOLERANT
 from symphony_doctor.safety.rollouts import with_rollout_costs
 from symphony_doctor.safety.scaled_down import DroppedPod, dropped_pods, kubectl_scale_arguments, replicas_with
@@ -270,6 +271,7 @@ __all__ = [
     "MoveTorn",
     "ObjectKey",
     "OnlyCopy",
+    "PossibleLoss",
     "RefusedLogin",
     "ReplicaSamples",
     "Resume",
@@ -420,6 +422,7 @@ __all__ = [
     "upgrade_risks",
     "uses_service",
     "valid_key_paths",
+    "values_in_use",
     "voters",
     "why_no_route_resolves",
     "with_blocker",

@@ -38,6 +38,7 @@ from .commands import (
     STOP,
     WAIT,
     edit_file,
+    with_action,
 )
 from .paths import parent, storage_of, store_backup_path
 from .procedures import discard, discard_store, name_or_count, step, while_stopped
@@ -68,6 +69,18 @@ def move_store(changes: Iterable[tuple[str, str, str]], *, is_set: bool = False)
         )
     order = ", one node at a time" if len(names) > 1 else ""
     return Remedy(f"Move the store of {listing(names)} to the new directory{order}", tuple(commands), Risk.DISRUPTIVE)
+
+
+def set_store_dirs_back(store_dirs: Mapping[str, str], only_copies: list[str]) -> Remedy:
+    """Return the remedy that restores store_dir, by node, without a restart."""
+    edits = tuple(replace(_set_store_dir("", name, store_dir), heading="") for name, store_dir in store_dirs.items())
+    risk = f"the only copy of {listing(only_copies, 3)}" if only_copies else "data that may have no other copy"
+    remedy = Remedy(
+        f"Set store_dir back in nats.config on {listing(store_dirs)}",
+        edits,
+        follow_ups=(f"Move a store only when other nodes have all its data. Now a move would risk {risk}",),
+    )
+    return with_action(remedy)
 
 
 def intended_store_dir(cluster: Cluster, node: Node) -> str:

@@ -11,6 +11,7 @@ from symphony_doctor.api import (
     Kind,
     Mapping,
     Node,
+    Operation,
     Prediction,
     Remedy,
     RequestEffect,
@@ -21,23 +22,30 @@ from symphony_doctor.api import (
     plural,
 )
 from symphony_doctor.internal_api import (
+    OnlyCopy,
+    PossibleLoss,
+    effective,
     gaps_in,
     gaps_of,
     items_of,
+    lost_with,
     node_finding,
     node_of,
     one_sample,
+    values_in_use,
 )
 
 from ..common.unread import read_first, unread
 from ..common.wording import listing, verb
 from ..remedies.commands import set_key
+from ..remedies.paths import parent
 from ..remedies.stores import (
     FormerStore,
     intended_store_dir,
     keep_used_store,
     move_store,
     replace_former_store,
+    set_store_dirs_back,
     use_former_store,
 )
 from .data_loss_wording import MAX_EVIDENCE, distinct_streams, stream_evidence, stream_names
@@ -62,7 +70,8 @@ def store_change_pending(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     What else it could be: --node names another directory than the server uses.
 
-    By hand: do this one node at a time: stop it, move the directory, start it, and wait until it is healthy.
+    By hand: do this one node at a time: stop it, move the directory, start it, and wait until it is healthy. Do not
+    move the only copy of a stream: Symphony may set the former directory itself, and its server would start empty.
 
     Verify: `nats server request jetstream` shows the new store_dir, and every stream is current on that node.
     """
@@ -77,7 +86,7 @@ def store_change_pending(cluster: Cluster) -> Iterator[Finding | Gap]:
         title=f"{listing(names)} will start with a different store: store_dir was changed or replaced",
         detail=f"{verb(len(names), 'Its', 'Their')} streams are in {listing(used_stores)}, and the "
         f"{verb(len(names), 'server', 'servers')} would not load them. "
-        f"Do not restart {listing(names)} before you move the {verb(len(used_stores), 'directory', 'directories')}.",
+        f"Do not restart {listing(names)} before this is repaired.",
         subject=Subject("setting", "jetstream.store_dir"),
         evidence=(EvidenceEntry(name, node_of(cluster, name).nats_config.where, *changes[name]) for name in names),
         remedies=_store_change_remedy(cluster, changes),
@@ -85,7 +94,7 @@ def store_change_pending(cluster: Cluster) -> Iterator[Finding | Gap]:
 
 
 def _store_change_remedy(cluster: Cluster, changes: Mapping[str, tuple[str, str]]) -> Remedy:
-    """Return the remedy that corrects a misspelt store_dir of a single node, or else moves the stores.
+    """Return the remedy that moves the stores, unless store_dir is misspelt or the move could lose data.
 
     ``changes`` has the path of the store in use and the configured one, by node.
     """
@@ -99,7 +108,23 @@ def _store_change_remedy(cluster: Cluster, changes: Mapping[str, tuple[str, str]
             if node_of(cluster, names[0]).is_up:
                 return keep_used_store(names[0], intended)
             return set_key(names, "jetstream.store_dir", intended)
+    at_stake = {name: _at_stake_in_move(cluster, name, changes[name][1]) for name in names}
+    if any(at_stake.values()):
+        copies = [loss.name for name in names for loss in at_stake[name] if isinstance(loss, OnlyCopy)]
+        return set_store_dirs_back({name: parent(changes[name][0]) for name in names}, list(dict.fromkeys(copies)))
     return move_store((name, *changes[name]) for name in names)
+
+
+def _at_stake_in_move(cluster: Cluster, name: str, new_store: str) -> list[OnlyCopy | PossibleLoss]:
+    """Return the data that a node would lack if its server ignored the move of its store, and started empty.
+
+    Symphony may override store_dir with the very value that the file had. Only a start with the new one excludes that.
+    """
+    used = values_in_use(node_of(cluster, name)).get(effective.STORE_DIR)
+    if used is not None and _is_store_of(used.value, new_store):
+        return []
+    in_memory = lost_with(cluster, Operation.RESTART, (name,))
+    return [loss for loss in lost_with(cluster, Operation.REPLACE, (name,)) if loss not in in_memory]
 
 
 def _is_store_of(store_dir: str, store: str) -> bool:

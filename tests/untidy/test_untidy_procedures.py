@@ -47,8 +47,8 @@ async def two_old_snapshots(one):
 
 
 async def edited_store_dir(one):
-    """The node with the single copies would start empty."""
-    common.edit_nats_config(one.lab, "node1", f'store_dir: "{layout.STORAGE}"', 'store_dir: "bigdisk"')
+    """A node would start empty. The doctor moves no store with single copies."""
+    common.edit_nats_config(one.lab, "node2", f'store_dir: "{layout.STORAGE}"', 'store_dir: "bigdisk"')
     await audit.expect_losses_in_memory(one)
 
 
@@ -59,7 +59,7 @@ async def foreign_identity(one):
 FAULTS = {
     "DL002": (two_new_disks, [("start", "node2"), ("stop", "node1"), ("start", "node3")]),
     "DL005": (two_old_snapshots, [("start", "node2"), ("start", "node1")]),
-    "DL004": (edited_store_dir, [("start", "node1"), ("stop", "node1")]),
+    "DL004": (edited_store_dir, [("start", "node2"), ("stop", "node2")]),
     "ID004": (foreign_identity, [("start", "node3"), ("stop", "node3")]),
 }
 """By check: how to make its fault, and the actions of the service in whose place the repair is killed."""

@@ -562,6 +562,14 @@ def test_dl004_fault_the_file_names_another_directory() -> None:
     )
 
 
+def test_dl004_sets_store_dir_back_if_an_ignored_move_would_hide_an_only_copy() -> None:
+    cluster = holding(known_streams(healthy(), single("node1")), "node1", "ORDERS")
+    (remedy,) = only("DL004", configured_store(cluster, "node1", "/data/nats")).remedies
+    assert (remedy.action, dict(remedy.parameters)["value"]) == ("config.set", "/node1/storage")
+    assert "the only copy of ORDERS" in remedy.follow_ups[0]
+    assert only("DL004", configured_store(cluster, "node2", "/data/nats")).remedies[0].title.startswith("Move")
+
+
 def test_the_gate_names_a_changed_store_as_its_reason() -> None:
     gate = Gate(configured_store(healthy(), "node1", "/data/nats"))
     (gate_refusal,) = gate.gate_refusals(["node1"])

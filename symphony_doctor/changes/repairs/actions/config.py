@@ -40,6 +40,7 @@ from symphony_doctor.model.raft import peer_id
 from symphony_doctor.model.steps import Restart
 from symphony_doctor.safety.dropped_settings import dropped_settings
 from symphony_doctor.safety.next_start import separating_settings
+from symphony_doctor.safety.node_store import store_change
 
 _NODE_SPECIFIC_KEYS: Final = frozenset(
     {"server_name", "host", "net", "port", "listen", "client_advertise", "cluster", "cluster.routes", "cluster.listen"}
@@ -187,7 +188,8 @@ def _build_nats_step(
     if not old_value and operation == "set":
         old_value = _shown_values(_settings_under(config.settings, key))
     verb, difference = _describe_nats_edit(key, operation, old_value, value)
-    needs_restart = not _reverts_unloaded_edit(cluster, node, key, value)
+    is_revert = _reverts_unloaded_edit(cluster, node, key, value) or _restores_store_in_use(change, cluster, node)
+    needs_restart = not is_revert
     return ActionStep(
         action=SET,
         parameters=(
@@ -325,9 +327,14 @@ def _is_route_without_credentials(value: str) -> bool:
 
 
 def _restores_store_in_use(change: SettingChange, cluster: Cluster, node: Node) -> bool:
-    """Tell whether a change puts back the store_dir with which a server runs, and which its nats.config has lost."""
+    """Tell whether a change puts back the store_dir with a node's data, which its nats.config has lost or changed."""
+    if change.key != STORE_DIR or change.operation != "set":
+        return False
+    if (stores := store_change(node)) is not None:
+        used_store, _ = stores
+        return posixpath.dirname(used_store) == change.value
     in_use = {setting.key: setting.running for setting in separating_settings(cluster, node)}
-    return change.key == STORE_DIR and change.operation == "set" and in_use.get(STORE_DIR) == change.value
+    return in_use.get(STORE_DIR) == change.value
 
 
 def _refuse_unsafe_rename(cluster: Cluster, node: Node, new_name: str) -> Refusal | None:
