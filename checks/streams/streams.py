@@ -77,6 +77,7 @@ from ..remedies.replicas import refill
 from ..remedies.scaling import can_replicate, resubmit, set_replicas
 from .data_loss_recreated import recreated_on
 from .data_loss_wording import claim_on
+from .encrypted_streams import encrypted_streams_with_few_copies
 from .former_cluster import streams_by_former_name
 
 
@@ -300,9 +301,11 @@ def stream_directory_missing(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     How it is seen: storage/jetstream/ACCOUNT/streams/STREAM is missing on a node that has a replica, as reported by the
     leader. Without live data, the check covers only streams that all nodes must have. A stream with one replica must be
-    on the disk of its server. Streams in memory have no directory and are not checked.
+    on the disk of its server. Streams in memory have no directory and are not checked. Of an encrypted stream that no
+    server reports, the doctor counts the directories on all nodes.
 
-    What else it could be: the node's directory was copied without its storage.
+    What else it could be: the node's directory was copied without its storage. An encrypted stream may have too few
+    replicas instead (JS001).
 
     By hand: if the node leads the stream, do not restart it yet: it could win with a part of the messages. First make a
     node with all files the leader. Then restart the node that lacks the files. An interest or work queue stream
@@ -321,6 +324,7 @@ def stream_directory_missing(cluster: Cluster) -> Iterator[Finding | Gap]:
         led_count = sum(led_without_files[node] for node in missing.lacking_nodes)
         remedies = _missing_files_remedies(cluster, missing, led_count, rebuild_node)
         yield _missing_files_finding(cluster, missing, remedies)
+    yield from encrypted_streams_with_few_copies(cluster)
 
 
 class _MissingFiles(NamedTuple):

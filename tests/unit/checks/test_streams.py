@@ -125,6 +125,26 @@ def test_js002_near_miss_unreadable_meta() -> None:
     assert silent("JS002", with_directory(cluster, node, locked))
 
 
+def with_encrypted_stream(cluster, *names: str):
+    for name in names:
+        directory = StreamDirectory(USER, "KV_hidden", None, "encrypted", encrypted=True)
+        cluster = with_directory(cluster, cluster.node(name), directory)
+    return cluster
+
+
+@pytest.mark.parametrize(("holders", "lacking"), [(("node2",), ("node1", "node3")), (("node1", "node2"), ("node3",))])
+def test_js002_fault_few_copies_of_an_encrypted_stream(holders: tuple[str, ...], lacking: tuple[str, ...]) -> None:
+    finding = only("JS002", with_encrypted_stream(from_files(healthy()), *holders))
+    assert (finding.nodes, finding.remedies[0].needs_system_account) == (lacking, True)
+
+
+def test_js002_near_miss_an_encrypted_stream_is_complete_unused_or_on_an_unread_node() -> None:
+    on_two = with_encrypted_stream(from_files(healthy()), "node1", "node2")
+    unread = changed(on_two, "node3", stream_directories=Missing(EvidenceState.DENIED, "permission denied"))
+    for cluster in (with_encrypted_stream(on_two, "node3"), with_encrypted_stream(healthy(), "node2"), unread):
+        assert judge("JS002", cluster).findings == ()
+
+
 def test_js002_fault_by_the_leader_and_by_the_files() -> None:
     """A member without the directory is found in both ways, on the same node."""
     cluster = without_directory(healthy(), "node3", "KV_symphony_roles")
