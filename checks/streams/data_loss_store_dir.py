@@ -108,10 +108,14 @@ def _store_change_remedy(cluster: Cluster, changes: Mapping[str, tuple[str, str]
             if node_of(cluster, names[0]).is_up:
                 return keep_used_store(names[0], intended)
             return set_key(names, "jetstream.store_dir", intended)
-    at_stake = {name: _at_stake_in_move(cluster, name, changes[name][1]) for name in names}
-    if any(at_stake.values()):
-        copies = [loss.name for name in names for loss in at_stake[name] if isinstance(loss, OnlyCopy)]
-        return set_store_dirs_back({name: parent(changes[name][0]) for name in names}, list(dict.fromkeys(copies)))
+    at_stake: list[OnlyCopy | PossibleLoss] = []
+    for name in names:
+        _, new_store = changes[name]
+        at_stake += _at_stake_in_move(cluster, name, new_store)
+    if at_stake:
+        used_store_dirs = {name: parent(used_store) for name, (used_store, _) in sorted(changes.items())}
+        only_copies = sorted({loss.name for loss in at_stake if isinstance(loss, OnlyCopy)})
+        return set_store_dirs_back(used_store_dirs, only_copies)
     return move_store((name, *changes[name]) for name in names)
 
 

@@ -2,18 +2,21 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
+
 from symphony_doctor.api import (
     Cluster,
     EvidenceEntry,
     Finding,
     Iterator,
+    Node,
     Remedy,
     Seen,
     StreamKey,
     Subject,
     replicas_wanted,
 )
-from symphony_doctor.internal_api import by_key, items_of, node_finding
+from symphony_doctor.internal_api import items_of, node_finding
 
 from ..common.wording import listing
 
@@ -23,12 +26,11 @@ def encrypted_streams_with_few_copies(cluster: Cluster) -> Iterator[Finding]:
     stores = [node.stream_directories for node in cluster.nodes]
     if not all(isinstance(store, Seen) and store.lacking is None for store in stores):
         return
-    holders_by_stream = by_key(
-        (StreamKey(directory.account, directory.name), node)
-        for node in cluster.nodes
-        for directory in items_of(node.stream_directories)
-        if directory.encrypted
-    )
+    holders_by_stream: dict[StreamKey, list[Node]] = defaultdict(list)
+    for node in cluster.nodes:
+        for directory in items_of(node.stream_directories):
+            if directory.encrypted:
+                holders_by_stream[StreamKey(directory.account, directory.name)].append(node)
     wanted = replicas_wanted(cluster.size)
     for key, holders in sorted(holders_by_stream.items()):
         # a server that reports its streams, but not this one, does not use the directory
