@@ -9,6 +9,7 @@ import pytest
 from symphony_doctor.cli.commands import run
 from symphony_doctor.lab.faults import FAULTS
 from tests.hosts import faults as on_hosts
+from tests.hosts.specification.screens import SCREENS
 from tests.support.diagnosing import MODES, above_info, roots
 from tests.support.expected import LAB_FAULTS, assert_diagnosed
 from tests.support.recorded_proofs import verdict
@@ -63,6 +64,12 @@ def test_healthy(recorded: Recording, name: str) -> None:
     size = recorded.record["size"]
     assert [each["code"] for each in above_info(done.report)] == ([] if size % 2 else ["QU003"])
     assert (done.status, len(done.report["cluster"]["nodes"])) == (0, size)
+
+
+@pytest.mark.quick_cases(10)
+@pytest.mark.parametrize(("recorded", "name"), bundles("specification"), ids=str)
+def test_step_of_the_specification(recorded: Recording, name: str) -> None:
+    SCREENS[name].check(recorded.diagnose(name).report)
 
 
 def test_a_single_copy_without_files_among_untidy_data() -> None:
