@@ -363,7 +363,7 @@ def test_limits_that_no_file_sets_are_no_warning(tree: Started) -> None:
     tree.everywhere("  max_file: 1GB\n")
     assert [finding.severity for finding in judge("CF003", tree.cluster()).findings] == [Severity.INFO]
     tree.start()
-    assert not judge("CF003", tree.running()).findings
+    assert [finding.severity for finding in judge("CF003", tree.running()).findings] == [Severity.INFO]
 
 
 def test_certificates_beside_the_configuration_are_trusted_if_it_names_none(tree: Started) -> None:

@@ -134,11 +134,13 @@ def with_encrypted_stream(cluster, *names: str):
 
 @pytest.mark.parametrize(("holders", "lacking"), [(("node2",), ("node1", "node3")), (("node1", "node2"), ("node3",))])
 def test_js002_fault_few_copies_of_an_encrypted_stream(holders: tuple[str, ...], lacking: tuple[str, ...]) -> None:
+    """An encrypted stream that no server reports has a directory on only one or two of three nodes."""
     finding = only("JS002", with_encrypted_stream(from_files(healthy()), *holders))
     assert (finding.nodes, finding.remedies[0].needs_system_account) == (lacking, True)
 
 
 def test_js002_near_miss_an_encrypted_stream_is_complete_unused_or_on_an_unread_node() -> None:
+    """An encrypted stream is on all nodes, is a remnant that its server does not use, or may be on an unread node."""
     on_two = with_encrypted_stream(from_files(healthy()), "node1", "node2")
     unread = changed(on_two, "node3", stream_directories=Missing(EvidenceState.DENIED, "permission denied"))
     for cluster in (with_encrypted_stream(on_two, "node3"), with_encrypted_stream(healthy(), "node2"), unread):
