@@ -29,6 +29,8 @@ from tests.untidy.failpoints import kills_in
 from tests.untidy.site import Site
 
 _DRAWN_SHARE = 0.12
+_MAX_DRAWN_KILLS = 3
+"""A kill with its undo can take four minutes, and a test of the safety stage counts as hung after twenty."""
 _MAX_CALLS = 40
 _MAX_KILLS_PER_SITE = 10
 """The clients write faster than they consume, so the audit of a site that lives longer runs out of time."""
@@ -191,7 +193,7 @@ def test_each_kind_of_step_has_a_plan() -> None:
 async def _follow(one: Site, plan: Plan, command: list[str], sequel: str, log: Path, share: float) -> None:
     """Run a command until no failpoint kills it. After each kill, undo it or type what the next diagnosis offers."""
     typed = command
-    kill_limit = len(kills_in(log)) + _MAX_KILLS_PER_SITE
+    kill_limit = len(kills_in(log)) + (_MAX_KILLS_PER_SITE if share == 1 else _MAX_DRAWN_KILLS)
     for _ in range(_MAX_CALLS):
         remaining_share = share if len(kills_in(log)) < kill_limit else 0.0
         killer = [sys.executable, "-P", failpoints.__file__, str(log), draws.seed(), str(remaining_share)]
