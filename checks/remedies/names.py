@@ -25,6 +25,7 @@ from symphony_doctor.api import (
 from symphony_doctor.internal_api import (
     SECOND_COPIES,
     OnlyCopy,
+    doctor_command,
     effective,
     lost_with,
     meta_peers,
@@ -77,7 +78,6 @@ def replace_refused_name(cluster: Cluster, node: Node) -> Remedy | None:
     new_name = "-".join(old_name.split())
     if new_name == old_name or peer_id(old_name) not in meta_peers(cluster):
         return None
-    remove_old_peer = f"Run the doctor again. A new name is a new peer, so the old peer {old_name} must be removed"
     others = [other for other in cluster.nodes if other is not node]
     risks = lost_with(cluster, Operation.REPLACE, (node.name,))
     if risks or not node.is_down or not all(other.is_up and other.peer_name != new_name for other in others):
@@ -86,7 +86,10 @@ def replace_refused_name(cluster: Cluster, node: Node) -> Remedy | None:
             f"Run {node.name} with nats-server 2.10 until all nodes are up, and the others have copies of all its data",
             (),
             preconditions=("Do not change server_name before that: the server would delete its replicas",),
-            follow_ups=("Stop it, set a server_name without spaces, and start it", remove_old_peer),
+            follow_ups=(
+                f"If {doctor_command('ok-to-stop', node.name)} agrees, upgrade it again",
+                "Run the doctor again: it shows the steps for a new name",
+            ),
             costs=(f"A new name would now lose {listing(losses, 3)}",) if losses else (),
         )
     rename = edit_file("nats.config", SettingChange("server_name", "set", new_name))
@@ -94,7 +97,7 @@ def replace_refused_name(cluster: Cluster, node: Node) -> Remedy | None:
         f"Set server_name to {new_name} on {node.name}, and start it",
         on_each((node.name,), rename, PREPARED_START),
         Risk.DISRUPTIVE,
-        follow_ups=(remove_old_peer,),
+        follow_ups=(f"Run the doctor again. A new name is a new peer, so the old peer {old_name} must be removed",),
         costs=("It deletes its replicas, and gets them from the other nodes once the old peer is removed",),
     )
 
