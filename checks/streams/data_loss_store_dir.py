@@ -22,13 +22,13 @@ from symphony_doctor.api import (
     plural,
 )
 from symphony_doctor.internal_api import (
+    DataPlacement,
     OnlyCopy,
     PossibleLoss,
     effective,
     gaps_in,
     gaps_of,
     items_of,
-    lost_with,
     node_finding,
     node_of,
     one_sample,
@@ -108,10 +108,11 @@ def _store_change_remedy(cluster: Cluster, changes: Mapping[str, tuple[str, str]
             if node_of(cluster, names[0]).is_up:
                 return keep_used_store(names[0], intended)
             return set_key(names, "jetstream.store_dir", intended)
+    placement = DataPlacement(cluster)
     at_stake: list[OnlyCopy | PossibleLoss] = []
     for name in names:
         _, new_store = changes[name]
-        at_stake += _at_stake_in_move(cluster, name, new_store)
+        at_stake += _at_stake_in_move(placement, node_of(cluster, name), new_store)
     if at_stake:
         used_store_dirs = {name: parent(used_store) for name, (used_store, _) in sorted(changes.items())}
         only_copies = sorted({loss.name for loss in at_stake if isinstance(loss, OnlyCopy)})
@@ -119,16 +120,16 @@ def _store_change_remedy(cluster: Cluster, changes: Mapping[str, tuple[str, str]
     return move_store((name, *changes[name]) for name in names)
 
 
-def _at_stake_in_move(cluster: Cluster, name: str, new_store: str) -> list[OnlyCopy | PossibleLoss]:
+def _at_stake_in_move(placement: DataPlacement, node: Node, new_store: str) -> list[OnlyCopy | PossibleLoss]:
     """Return the data that a node would lack if its server ignored the move of its store, and started empty.
 
     Symphony may override store_dir with the very value that the file had. Only a start with the new one excludes that.
     """
-    used = values_in_use(node_of(cluster, name)).get(effective.STORE_DIR)
+    used = values_in_use(node).get(effective.STORE_DIR)
     if used is not None and _is_store_of(used.value, new_store):
         return []
-    in_memory = lost_with(cluster, Operation.RESTART, (name,))
-    return [loss for loss in lost_with(cluster, Operation.REPLACE, (name,)) if loss not in in_memory]
+    in_memory = placement.lost_with(Operation.RESTART, (node.name,))
+    return [loss for loss in placement.lost_with(Operation.REPLACE, (node.name,)) if loss not in in_memory]
 
 
 def _is_store_of(store_dir: str, store: str) -> bool:
