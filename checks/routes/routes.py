@@ -191,12 +191,12 @@ def _name_cluster(cluster: Cluster, nodes: list[str], name: str | None) -> Remed
 def route_missing(cluster: Cluster) -> Iterator[Finding | Gap]:
     """A node has no configured route to another node of the cluster.
 
-    What it means: the two nodes connect only if a third node knows both. If that node is down during a restart, they do
-    not find each other. If there is no chain of routes between two nodes, the cluster is split, which is an error. It
-    is also an error if the two nodes know each other but do not connect. A third node sends them an IP address, and
-    their certificates may contain only host names. One route to a load balancer, or to a name for all nodes, is not
-    enough. It can lead a server to itself, and the server then stops trying. A single instance with data needs
-    `symphony-doctor join` instead of routes: see DL001.
+    What it means: the two nodes discover each other only through a third node. If that node is down during a restart,
+    they do not connect. If there is no chain of routes between two nodes, the cluster is split, which is an error. It
+    is also an error if the two nodes have discovered each other but do not connect. A third node sends them an IP
+    address, and their certificates may contain only host names. One route to a load balancer, or to a name for all
+    nodes, is not enough. It can lead a server to itself, and the server then stops trying. A single instance with data
+    needs `symphony-doctor join` instead of routes: see DL001.
 
     How it is seen: cluster.routes in nats.config, or the URLs in VARZ; the doctor matches each address to a node by the
     server name at that address, by the port, or by the host.

@@ -77,7 +77,7 @@ def _signs_of_membership(cluster: Cluster, node: Node) -> tuple[bool, bool, bool
     """Return three signs that the settings of a node are those of its cluster, the strongest first.
 
     It has the cluster name that the streams have. It has had a meta leader with its present nats.config. And it has had
-    one since its last start. A log that does not go back that far is no sign against the node.
+    one since its last start. If the log begins after that start, the node is assumed to have had one.
     """
     assignments = assignments_in(*(meta for _, meta in meta_logs(cluster)))
     stored_names = {assignment.cluster for assignment in assignments.values()}

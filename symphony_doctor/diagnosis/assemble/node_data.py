@@ -147,7 +147,7 @@ def _is_reported_by(server_name: str, state: StreamState) -> bool:
 
 
 def _led_alone(server_name: str, node_data: NodeData) -> Iterator[HeldStream]:
-    """Yield the listed streams of a server that runs alone. It leads them all, but says so only in JSZ."""
+    """Yield the listed streams of a server that runs alone. It is their leader, but only JSZ reports that."""
     for listing in node_data.listings:
         for state in items_of(listing.streams):
             if not state.replicas and state.leader in {"", server_name}:
