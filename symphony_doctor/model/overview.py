@@ -209,6 +209,13 @@ class Overview(Struct, frozen=True):
     """a peer did not report, so ``streams`` can lack those that only this peer has"""
     separated: frozenset[str] = frozenset()
     """the nodes that are up, but that a fault keeps out of a cluster which needs them for its quorum"""
+    uncompared: tuple[str, ...] = ()
+    """the names of the known streams whose replicas could not be compared"""
+
+    @property
+    def are_replicas_compared(self) -> bool:
+        """Tell whether the replicas of every stream were compared. A cluster of one node has nothing to compare."""
+        return not self.uncompared and not (self.may_lack_streams and len(self.nodes) > 1)
 
 
 EMPTY = Overview()

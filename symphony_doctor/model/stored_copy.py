@@ -93,3 +93,6 @@ class StoredCopies(Struct, frozen=True):
     copies: tuple[StoredCopy, ...]
     is_requested: bool = False
     names: tuple[str, ...] = ()
+    counted: tuple[StoredCopy, ...] = ()
+    """the replicas whose sequences were compared with those in the other stores, because a server does not report its
+    replicas. ``affected`` are the messages that the replica lacks"""

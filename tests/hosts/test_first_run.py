@@ -80,8 +80,10 @@ def test_a_healthy_cluster_takes_twelve_lines_and_ends_with_the_next_command(
     assert max(map(len, lines)) <= 80
     assert lines[1].startswith("Access: system account" if has_system_seed else "Access: Symphony account")
     if not has_system_seed:
-        assert lines.pop() == "While the cluster is healthy, set up access: symphony-doctor credentials"
-    assert lines[-2].startswith("Healthy as seen from node1: clients can write")
+        assert lines.pop() == "While the cluster has no error, set up access: symphony-doctor credentials"
+    state = "Healthy" if has_system_seed else "No problem found"
+    assert " ".join(lines).count(f"{state} as seen from node1: clients can write") == 1, done.out
+    assert ("Healthy" in done.out) == has_system_seed
     assert lines[-1] == "To see the rest: symphony-doctor run --ssh"
     assert lab["node1"].doctor("run --format nagios").status == 0
 

@@ -53,7 +53,7 @@ def test_rows_state_what_was_seen_and_the_counts_need_verbose():
     assert "✓ Streams         Symphony's 7 buckets have 3 current replicas; others unknown" in screen
     assert "\N{EN DASH} Identity        not compared: only the files of node1 were read" in screen
     assert "passed on node1" in to_screen(report, verbosity=1)
-    assert re.match(r"SYMPHONY OK - \S+ Healthy as seen from node1: \d+ checks passed, ", to_nagios(report))
+    assert re.match(r"SYMPHONY OK - \S+ No problem found as seen from node1: \d+ checks passed, ", to_nagios(report))
 
 
 @pytest.mark.parametrize(

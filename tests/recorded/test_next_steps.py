@@ -17,7 +17,7 @@ from tests.support.recordings import recording
 
 from .operators import VIEWS, Operator
 
-SET_UP_ACCESS = "While the cluster is healthy, set up access: symphony-doctor credentials"
+SET_UP_ACCESS = "While the cluster has no error, set up access: symphony-doctor credentials"
 
 
 def lines_of(operator, *options):

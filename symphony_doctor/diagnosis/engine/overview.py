@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.diagnosis.engine.moments import moments_of
 from symphony_doctor.diagnosis.engine.placements import may_lack_streams, placements_of
+from symphony_doctor.diagnosis.engine.uncompared import uncompared_streams
 from symphony_doctor.diagnosis.timeline.episodes import timeline_of
 from symphony_doctor.model.cluster import Cluster, ConfiguredRoute, Node
 from symphony_doctor.model.evidence import EvidenceState, Missing, Reason, Seen
@@ -37,6 +38,7 @@ def overview_of(cluster: Cluster) -> Overview:
         timeline=_timeline_of_last_day(cluster),
         may_lack_streams=may_lack_streams(cluster),
         separated=separated_nodes(cluster),
+        uncompared=uncompared_streams(cluster),
     )
 
 

@@ -65,7 +65,7 @@ def _new_steps(report: Report, *, is_healthy: bool) -> Iterator[NextStep]:
     offers = list(_offers(report))
     yield from offers
     if report.credentials_command and _is_good_time_to_set_up_access(report, is_healthy=is_healthy):
-        state = "is healthy" if is_healthy else "has no error"
+        state = "is healthy" if is_healthy and report.overview.are_replicas_compared else "has no error"
         yield NextStep(f"While the cluster {state}, set up access", shell_line(*report.credentials_command))
     elif not offers and report.lacks_access:
         yield from _other_ways_to_see_more(report)

@@ -125,13 +125,19 @@ class ReportVerdict(Struct, frozen=True):
     """The conclusion of a report.
 
     ``severity`` is that of the worst finding. ``proven`` means that no problem was found and nothing needed is
-    missing.
+    missing. With ``lacks_comparison``, such a cluster is still not called healthy: its replicas were not compared.
     """
 
     text: str
     severity: Severity | None
     proven: bool
     next_steps: tuple[NextStep, ...] = ()
+    lacks_comparison: bool = False
+
+    @property
+    def is_healthy(self) -> bool:
+        """Tell whether the report may present its subject as healthy."""
+        return self.proven and not self.lacks_comparison
 
 
 def heading(report: Report) -> str:
@@ -182,6 +188,22 @@ def partial_view(report: Report) -> str:
     if lacks_node_evidence or not read_nodes:
         return ""
     return f"from {listing(read_nodes, 3)}" if len(read_nodes) < len(report.nodes) else "without the system account"
+
+
+def state_without_problems(report: Report) -> str:
+    """Return the words for a cluster without a problem. It is healthy only if its replicas were compared."""
+    return "Healthy" if report.overview.are_replicas_compared else "No problem found"
+
+
+def comparison_text(report: Report) -> str:
+    """Return a sentence, without its full stop, on how far the replicas were compared; empty if there are none."""
+    overview = report.overview
+    replicated = {stream.stream for stream in overview.streams if stream.num_replicas > 1}
+    if overview.are_replicas_compared:
+        return "Replicas were compared by message count only" if replicated else ""
+    if overview.may_lack_streams or replicated <= set(overview.uncompared):
+        return "Replicas were not compared"
+    return f"Replicas of {listing(overview.uncompared, 3)} were not compared"
 
 
 def _is_incomplete(report: Report) -> bool:
@@ -254,8 +276,8 @@ def _verdict_on_older_problems(report: Report, doubts: list[str]) -> ReportVerdi
 def _verdict_without_problems(report: Report, severity: Severity | None, doubts: list[str]) -> ReportVerdict:
     """Return the verdict of a diagnosis that has found nothing but notes.
 
-    ``doubts`` are sentences on what the run did not cover. The cluster is called healthy if there are none, or if
-    they come only from limited access. After a timeout, the diagnosis is called incomplete.
+    ``doubts`` are sentences on what the run did not cover. The verdict is proven if there are none, or if they come
+    only from limited access. After a timeout, the diagnosis is called incomplete.
     """
     notes = f", {plural(len(report.findings), 'note')}" if report.findings else ""
     ending = f"{notes}{muted_text(report)}"
@@ -264,14 +286,18 @@ def _verdict_without_problems(report: Report, severity: Severity | None, doubts:
     if not doubts:
         optional_count = len(_optional_checks(report))
         skipped = f", {optional_count} skipped" if optional_count else ""
-        return ReportVerdict(f"Healthy: {_passed_checks_text(report)}{skipped}{ending}", severity, proven=True)
+        return _proven_verdict(report, f": {_passed_checks_text(report)}{skipped}{ending}", severity)
     # such as "from node1" or "without the system account"; empty unless limited access is the only doubt
     limit = "" if report.is_narrowed else partial_view(report)
     if limit:
-        return ReportVerdict(
-            f"Healthy as seen {limit}: {counts(report.applicable, 'check')}{ending}", severity, proven=True
-        )
+        return _proven_verdict(report, f" as seen {limit}: {counts(report.applicable, 'check')}{ending}", severity)
     return _doubtful_verdict(report, severity, doubts)
+
+
+def _proven_verdict(report: Report, ending: str, severity: Severity | None) -> ReportVerdict:
+    sentences = (state_without_problems(report) + ending, comparison_text(report))
+    lacks_comparison = not report.overview.are_replicas_compared
+    return ReportVerdict(". ".join(filter(None, sentences)), severity, proven=True, lacks_comparison=lacks_comparison)
 
 
 def _timed_out_text(report: Report, ending: str, doubts: list[str]) -> str:

@@ -15,12 +15,14 @@ from symphony_doctor.output.reports._next_steps import next_steps
 from symphony_doctor.output.reports._problems import problems_of
 from symphony_doctor.output.reports._summary import (
     ReportVerdict,
+    comparison_text,
     counted_verdict,
     doubts_of,
     muted_text,
     partial_view,
     skipped_checks,
     skipped_text,
+    state_without_problems,
 )
 from symphony_doctor.output.reports._words import plural
 from symphony_doctor.output.reports._writes import writes_of
@@ -74,7 +76,10 @@ def _sentences(report: Report, problem_counts: str, *, is_proven: bool) -> list[
     if not report.results:
         return ["No check ran", *doubts]
     if is_proven:
-        return [_healthy_sentence(report, writes) + muted]
+        # "as seen from node1" and the next step say the same, and this first screen has no line to spare
+        lacks_files = any("files" not in node.sources for node in report.nodes)
+        is_implied = lacks_files and not report.overview.are_replicas_compared
+        return [_proven_state(report, writes) + muted, "" if is_implied else comparison_text(report)]
     # the sentence on the incomplete state names the timeouts already
     other_doubts = _without_sentence(doubts, timeout_text(report))
     return [_incomplete_state(report) + muted, *other_doubts]
@@ -85,12 +90,16 @@ def _without_sentence(sentences: Iterable[str], unwanted: str) -> list[str]:
     return [sentence for sentence in sentences if sentence != unwanted]
 
 
-def _healthy_sentence(report: Report, writes: str) -> str:
-    """Call the cluster healthy. If checks were skipped, limit that statement, as in "Healthy as seen from node1".
+def _proven_state(report: Report, writes: str) -> str:
+    """Describe a cluster without a problem. If checks were skipped, limit that, as in "... as seen from node1".
 
     ``writes`` is a phrase that says whether clients can write; it is empty if that is unknown.
     """
-    state = f"Healthy as seen {partial_view(report)}" if skipped_checks(report) else "Healthy"
+    state = state_without_problems(report)
+    if skipped_checks(report):
+        state += f" as seen {partial_view(report)}"
+    if not writes and not report.overview.are_replicas_compared:
+        return state
     return f"{state}: {writes or 'no problem was found'}"
 
 

@@ -38,7 +38,7 @@ def to_prometheus(report: Report) -> str:
 def _add_run(report: Report, cluster: str, gauge: Callable[..., Gauge]) -> None:
     """Add the gauges on the run as a whole: the health of the cluster, what was read, and how the checks ended.
 
-    Limited access does not make a cluster unhealthy. It shows only in ``symphony_doctor_partial``.
+    Limited access does not make a cluster unhealthy. It shows in the gauges ``partial`` and ``replicas_compared``.
     """
     has_only_notes = all(reported.severity is Severity.INFO for reported in report.findings)
     was_all_read = bool(report.nodes) and not (report.is_unproven or report.problems)
@@ -46,6 +46,8 @@ def _add_run(report: Report, cluster: str, gauge: Callable[..., Gauge]) -> None:
     gauge("healthy", "1 if no finding is above info and all requested data was read.").labels(cluster).set(is_healthy)
     gauge("unproven", "1 if requested data could not be read.").labels(cluster).set(report.is_unproven)
     gauge("partial", "1 if the access does not show the state of every node.").labels(cluster).set(report.is_partial)
+    are_compared = bool(report.nodes) and report.overview.are_replicas_compared
+    gauge("replicas_compared", "1 if the replicas of all streams were compared.").labels(cluster).set(are_compared)
     sources = gauge("node_source", "A source from which a node was read.", "node", "source")
     for node in report.nodes:
         for source in node.sources:

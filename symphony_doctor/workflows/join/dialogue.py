@@ -15,6 +15,7 @@ from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.model.words import first_few, join_names
+from symphony_doctor.output.reports._summary import state_without_problems
 from symphony_doctor.output.reports.timeouts import timeout_text
 from symphony_doctor.workflows.check_selection import load_checks
 from symphony_doctor.workflows.join.restore import (
@@ -96,9 +97,10 @@ def _print_pending_restarts(context: JoinContext, join: Join, *, has_errors: boo
 
 
 def _print_healthy(context: JoinContext, join: Join) -> None:
-    """Print "Healthy", or else what has timed out. Print nothing while members still run with their former routes."""
+    """Print the state of the cluster, or what has timed out, unless members still run with their former routes."""
     if not join.outdated:
-        context.notify(f"{timeout_text(context.session.report) or 'Healthy'}.")
+        report = context.session.report
+        context.notify(f"{timeout_text(report) or state_without_problems(report)}.")
 
 
 async def _report_remaining_errors(context: JoinContext, seconds: float) -> list[ReportedFinding]:

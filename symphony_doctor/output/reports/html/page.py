@@ -129,7 +129,7 @@ def _headline(conclusion: ReportVerdict, causes: tuple[Cause, ...]) -> Headline:
     if causes:
         first = causes[0]
         return Headline(first.title, first.severity.word, MARKS[first.severity])
-    if conclusion.proven:
+    if conclusion.is_healthy:
         return Headline(conclusion.text, "healthy", "✔")
     worst = conclusion.severity or Severity.INFO
     if worst is Severity.INFO:

@@ -555,5 +555,5 @@ def _table_width(headers: Sequence[str], rows: Sequence[Sequence[str]]) -> int:
 
 def _verdict_style(judged: ReportVerdict) -> str:
     if judged.proven:
-        return "bold green"
+        return "bold green" if judged.is_healthy else "bold"
     return SEVERITY_STYLES[max(judged.severity or Severity.WARNING, Severity.WARNING)]
