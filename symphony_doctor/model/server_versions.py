@@ -86,6 +86,14 @@ SKIPS_OLD_MESSAGES: Final = Versions(
 """The leader of a former single replica accepts messages before it has sent its snapshot. A new replica that gets one
 of them first drops all older messages."""
 
+DROPS_NEW_REPLICAS: Final = Versions(
+    since=("2.12.3",), before=STAGED_SCALING.since, source="jetstream_cluster.go: recoveryUpdates.updateStream"
+)
+"""After a crash, a server deletes each replica that it has got since its last snapshot of the meta group.
+
+It replays the stream's former assignment, which lacks this server, before the update that has added it.
+"""
+
 KEEPS_REMOVED_PEERS: Final = Versions(before=("2.11.12", "2.12.3"), source="69aebe8de; raft.go: doRemovePeerAsLeader")
 """The leader removes a peer from its memory, but not from its ``peers.idx``."""
 

@@ -38,6 +38,8 @@ FIRST_PING_JITTER: Final = FIRST_PING / 5
 """From CONNECT to the first ping, and the most that is added at random (server.go, firstClientPingInterval)."""
 ROUTE_PING: Final = 30.0
 """At most between two pings on a route (route.go, defaultRouteMaxPingInterval)."""
+META_SNAPSHOT: Final = 60.0
+"""Between two snapshots of the meta group on one server (jetstream_cluster.go, monitorCluster)."""
 RESOLVER_SYNC: Final = 60.0
 """Between two comparisons of the resolvers' accounts, by default (accounts.go, syncInterval)."""
 

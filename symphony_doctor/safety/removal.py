@@ -22,6 +22,7 @@ from symphony_doctor.model.quorum import absent_members, has_gateways, quorum_of
 from symphony_doctor.model.raft import peer_id
 from symphony_doctor.model.retention import setting
 from symphony_doctor.model.scaling_mark import mark_in
+from symphony_doctor.model.server_versions import DROPS_NEW_REPLICAS
 from symphony_doctor.model.stateful_sets import pod_name_of, stateful_set_of
 from symphony_doctor.model.words import first_few, join_names, plural
 from symphony_doctor.safety.ledger import LedgerRecord
@@ -81,6 +82,8 @@ class StreamPlan(Struct, frozen=True):
     """an interrupted command was changing it"""
     is_blocked: bool = False
     """one of its two replicas is on the stopped node, so that it has no leader until the peer is removed"""
+    needs_second_replica: bool = False
+    """a crash of the target could lose it after a plain move, so it has two replicas until the new one is durable"""
 
     @property
     def changes(self) -> bool:
@@ -205,12 +208,17 @@ def dropped_routes(cluster: Cluster) -> frozenset[str]:
 
 
 def plan_removal(
-    cluster: Cluster, name: str, has_access: Callable[[str], bool], addresses: Collection[str] = ()
+    cluster: Cluster,
+    name: str,
+    has_access: Callable[[str], bool],
+    addresses: Collection[str] = (),
+    doubled: Collection[Key] = (),
 ) -> RemovalPlan | Refusal:
     """Plan the removal of a node, or of a peer that is no longer a node. Refuse if it would be unsafe.
 
     ``name`` is a node name, a server name or a peer id. ``has_access`` returns whether the streams of an account can be
-    changed. ``addresses`` are route addresses that an earlier call has found for the node.
+    changed. ``addresses`` are route addresses that an earlier call has found for the node. ``doubled`` are the streams
+    that may have got a second replica for their move, and end with one again.
 
     The plan says what happens to each stream, which data is lost, and which of the remaining nodes must drop a route.
     """
@@ -222,7 +230,7 @@ def plan_removal(
     node_name = _name_if_read(departure.node)
     lost, doubts = _losses_of_departure(cluster, departure, node_name)
     planner = _StreamPlanner(
-        cluster, departure.node, departure.servers, remaining, has_access, is_peer=departure.is_peer
+        cluster, departure.node, departure.servers, remaining, has_access, is_peer=departure.is_peer, doubled=doubled
     )
     stream_plans = planner.plan(lost)
     if isinstance(stream_plans, Refusal):
@@ -635,13 +643,16 @@ class _StreamPlanner:
         has_access: Callable[[str], bool],
         *,
         is_peer: bool,
+        doubled: Collection[Key],
     ) -> None:
         """Prepare to plan the streams for the removal of the peers with some ids.
 
         ``node`` is the named node, if known, and ``others`` are the remaining nodes. ``has_access`` returns whether the
         streams of an account can be changed. ``is_peer`` is false if the meta group has dropped the peer already.
+        ``doubled`` are the streams that may have a second replica only for their move.
         """
         self._cluster = cluster
+        self._doubled = doubled
         self._peers = frozenset(peers)
         self._remaining_count = len(others)
         self._has_access = has_access
@@ -717,6 +728,9 @@ class _StreamPlanner:
         if treatment is Treatment.LOWER:
             # one replica is recommended for two nodes, but a stream that has more keeps one on each of them
             final_replicas = max(replicas_wanted(self._remaining_count), min(self._remaining_count, MIN_FAULT_TOLERANT))
+        needs_second_replica = treatment is Treatment.MOVE and self._needs_second_replica(stream, present_replicas)
+        if needs_second_replica:
+            final_replicas = 1
         # While the doctor scales an interest stream, it can give it limits retention. If that scaling was interrupted,
         # only the note in the stream's metadata shows the original retention.
         scaling_note = mark_in(stream.config)
@@ -733,7 +747,16 @@ class _StreamPlanner:
             is_marked=scaling_note is not None,
             # one of its two replicas is on the stopped node, so it has no leader until the peer is removed
             is_blocked=self._is_blocked(stream),
+            needs_second_replica=needs_second_replica,
         )
+
+    def _needs_second_replica(self, stream: Stream, replicas: int) -> bool:
+        """Tell whether a stream must move through a second replica, or has got that already."""
+        if replicas > 1:
+            return (stream.account, stream.name) in self._doubled
+        # no crash spares a single replica in memory
+        is_file = self._room_now.streams[stream.account, stream.name].is_file
+        return is_file and any(node.version in DROPS_NEW_REPLICAS for node in self._room_after.nodes)
 
     def _choose_treatment(self, stream: Stream, replicas: int) -> Treatment:
         """Decide how a stream with so many ``replicas`` gets off the node that is removed.
@@ -785,7 +808,9 @@ class _StreamPlanner:
             if refusal:
                 new_plans[key] = replace(plans[key], why_few=refusal)
             else:
-                new_plans[key] = replace(plans[key], treatment=Treatment.RAISE, replicas=wanted, why_few="")
+                new_plans[key] = replace(
+                    plans[key], treatment=Treatment.RAISE, replicas=wanted, why_few="", needs_second_replica=False
+                )
         return new_plans
 
     @staticmethod
@@ -831,7 +856,17 @@ class _StreamPlanner:
         stream = self._cluster.stream(plan.account, plan.name)
         if plan.treatment is Treatment.MOVE and stream is not None:
             reasons.extend(self._reasons_against_move(stream))
+        if plan.needs_second_replica and plan.had == 1 and not reasons:
+            reasons.extend(self._reasons_against_second_replica(plan))
         return reasons
+
+    def _reasons_against_second_replica(self, plan: StreamPlan) -> Iterator[str]:
+        """Yield why a stream cannot have two replicas during its move, with the operator's choices."""
+        (verdict,) = preflight(self._room_now, [ReplicaChange(self._room_now.streams[plan.account, plan.name], 2)])
+        if not verdict.fits:
+            yield "On this nats-server version, it needs 2 replicas during its move, or a crash could lose it"
+            yield verdict.reason
+            yield "Allow 2 replicas, or upgrade the other nodes to nats-server 2.15"
 
     def _reasons_against_move(self, stream: Stream) -> Iterator[str]:
         """Yield why a stream cannot be moved off its node, even if the remaining nodes have room for it.
@@ -848,7 +883,7 @@ class _StreamPlanner:
     def _usage_to_place(self, plan: StreamPlan) -> StreamUse:
         """Return the usage of a stream on the remaining nodes, as the preflight must count it."""
         usage = self._room_after.streams[plan.account, plan.name]
-        if plan.treatment is Treatment.MOVE:
+        if plan.treatment is Treatment.MOVE and plan.replicas == plan.had:
             # until a move is complete, the account is charged for both copies. With a space after its name,
             # the preflight counts the stream as an additional one
             return replace(usage, name=f"{usage.name} ")

@@ -123,7 +123,8 @@ class NodeRemoval:
         if problems:
             advice = tuple(state.advice) if state.is_peer_removed else ()
             return RemovalResult(self._name, RemovalStatus.UNFINISHED, removal, problems=problems, advice=advice)
-        compared = sum(len(record.streams) for record in state.stream_records)
+        # the streams were not compared with their state before the removal if a difference was accepted
+        compared = 0 if state.accepted_differences else sum(len(record.streams) for record in state.stream_records)
         return RemovalResult(self._name, RemovalStatus.REMOVED, removal, advice=tuple(state.advice), compared=compared)
 
     async def _remove(self, change: ConfirmedChange, steps: Sequence[ChangeStep]) -> tuple[str, ...]:
@@ -143,8 +144,7 @@ class NodeRemoval:
             raise
         await await_new_accounts(self._session, missing_before, RECOVERY_SECONDS)
         if state.manual_steps:
-            # drop the recorded state of the streams: it was compared, and the next call may come days later
-            state.note("steps are left to the operator", records="")
+            state.note("steps are left to the operator")
         else:
             state.record.finish()
         return tuple(state.manual_steps)
@@ -294,7 +294,9 @@ class NodeRemoval:
         keys_suffice = all(can_log_in_with_keys(account) for account in inaccessible_accounts)
         if keys_suffice and not any(self._stop_refusals(removal)):
             # plan again as if the keys were permitted, so that the offer has all options which that plan needs
-            plan_with_keys = plan_removal(cluster, self._name, can_log_in_with_keys, self._state.addresses)
+            plan_with_keys = plan_removal(
+                cluster, self._name, can_log_in_with_keys, self._state.addresses, self._state.facts.doubled
+            )
             offered_plan = plan_with_keys if isinstance(plan_with_keys, RemovalPlan) else removal
             yield self._offer_for(offered_plan)
 

@@ -23,7 +23,7 @@ from symphony_doctor.model.kubernetes import StatefulSet
 from symphony_doctor.model.stateful_sets import pod_name_of, stateful_set_of
 from symphony_doctor.safety.ledger import LedgerRecord
 from symphony_doctor.safety.only_copies import OnlyCopy
-from symphony_doctor.safety.removal import RemovalPlan, Unready, find_node, plan_removal
+from symphony_doctor.safety.removal import Key, RemovalPlan, Unready, find_node, plan_removal
 from symphony_doctor.workflows.remove_node_streams import StreamWork
 
 SETTLE_SECONDS: Final = 120.0
@@ -39,6 +39,10 @@ class RemovalFacts(Struct, frozen=True):
     """the node's route addresses, which still identify it after it has stopped"""
     is_emptied: bool = False
     """the doctor has stopped the node after it verified that no data exists only there"""
+    doubled: tuple[Key, ...] = ()
+    """the streams that get a second replica only for their move"""
+    differences: tuple[str, ...] = ()
+    """how the streams differed from their records at the last comparison"""
 
 
 class RemovalState:
@@ -78,6 +82,8 @@ class RemovalState:
         self.is_start_needed = False
         """the removal can neither go on nor be given up before the node runs again"""
         self.is_peer_removed = False
+        self.accepted_differences: tuple[str, ...] = ()
+        """the differences from the first records that the operator has accepted in this call"""
 
     def note(self, message: str, **changes: object) -> None:
         """Change some ``facts``, and write them to the journal with a message for `fix log`."""
@@ -87,14 +93,15 @@ class RemovalState:
     def store_stream_records(self, records: tuple[LedgerRecord, ...]) -> None:
         """Store the ledger's records of the streams next to the journal."""
         self.stream_records = records
-        self.note("streams recorded", records=str(self.session.journal.keep(msgspec.json.encode(records))))
+        path = self.session.journal.keep(msgspec.json.encode(records))
+        self.note("streams recorded", records=str(path), differences=())
 
-    def load_stream_records(self) -> tuple[LedgerRecord, ...]:
-        """Return the records that an earlier call has stored; none if their file cannot be read."""
+    def load_stream_records(self) -> tuple[LedgerRecord, ...] | None:
+        """Return the records that an earlier call has stored; ``None`` without a readable file."""
         try:
             return msgspec.json.decode(Path(self.facts.records).read_bytes(), type=tuple[LedgerRecord, ...])
         except (OSError, msgspec.DecodeError):
-            return ()
+            return None
 
     async def plan(self, until: Callable[[RemovalPlan], bool] = lambda _: True) -> RemovalPlan:
         """Plan the remaining work from the last observation, keep the plan as ``removal``, and return it.
@@ -108,7 +115,7 @@ class RemovalState:
         async for attempt in poll(SETTLE_SECONDS, every=1):
             cluster = await session.observe() if attempt.count > 1 else session.cluster
             can_log_in = partial(session.access.can_log_in, cluster=cluster)
-            plan = plan_removal(cluster, self.where, can_log_in, self.addresses)
+            plan = plan_removal(cluster, self.where, can_log_in, self.addresses, self.facts.doubled)
             if isinstance(plan, Unready):
                 if not unready_reason:
                     self._announce_wait(plan)

@@ -39,8 +39,8 @@ from symphony_doctor.safety.removal import RemovalPlan, deleted_consumers, find_
 from symphony_doctor.safety.scaled_down import scale_line
 from symphony_doctor.workflows.remove_node_state import SETTLE_SECONDS, RemovalState
 
-_MAX_PREPARE_ROUNDS: Final = 3
-"""How often the streams are prepared: meanwhile, clients can create new ones on the node."""
+_MAX_PREPARE_ROUNDS: Final = 4
+"""How often the streams are prepared: a move can take two rounds, and clients can create new streams on the node."""
 
 
 def removal_steps(state: RemovalState, accepted_risks: AcceptedRisks) -> list[ChangeStep]:
@@ -132,16 +132,20 @@ class _RemovalStep(ChangeStep):
     async def _compare(self) -> None:
         """Plan again, and compare all replicas with their recorded state. Raises ``RepairFailed`` if they differ.
 
-        A difference also drops that record, so that a further call compares with the new state.
+        The record stays, so a further call finds a loss again.
         """
         state = self._state
         await state.replan()
-        if differences := await state.streams.compare(state.stream_records):
-            state.note(f"{plural(len(differences), 'difference')}: {differences[0]}", records="")
+        differences = tuple(await state.streams.compare(state.stream_records))
+        if differences:
+            state.note(f"{plural(len(differences), 'difference')}: {differences[0]}", differences=differences)
             advice = (
-                f"Check these streams with {doctor_command('run')} first: a further call compares with their new state."
+                f"Check these streams with {doctor_command('run')}. "
+                f"If they must stay as they are, accept that with {confirmation(self.where)}"
             )
             raise RepairFailed("\n".join((*differences, advice)))
+        if state.facts.differences:
+            state.note("no difference", differences=())
 
     async def _apply_action(
         self, change: ConfirmedChange, action: Action, step: ActionStep, client: JetStreamClient | None = None
@@ -154,7 +158,7 @@ class _RemovalStep(ChangeStep):
 
 
 class RecordStreams(_RemovalStep):
-    """The record of all streams, for later comparisons. That of an earlier call is kept."""
+    """The record of all streams, for later comparisons. The first one counts for all calls."""
 
     action = "removal.record-streams"
 
@@ -177,7 +181,7 @@ class RecordStreams(_RemovalStep):
         # node runs again, that no longer holds
         is_emptied = state.facts.is_emptied and not removal.is_up
         state.note("begun", addresses=removal.addresses, is_emptied=is_emptied)
-        state.stream_records = state.load_stream_records()
+        await self._load_first_records()
         if state.stream_records and not deleted_consumers(session.cluster, removal, state.stream_records):
             return  # the earlier records serve, and show no consumer at risk
         # old records lack newer consumers, so only fresh ones show whether these have a durable name
@@ -186,6 +190,26 @@ class RecordStreams(_RemovalStep):
         # keep the records of an earlier call: later comparisons need the state from before the removal began
         if not state.stream_records:
             state.store_stream_records(present_records)
+
+    async def _load_first_records(self) -> None:
+        """Load the records of an earlier call. The node's name gives them up if they are unreadable or still differ.
+
+        Raises ``RepairRefused`` for unreadable ones otherwise. A difference fails the next comparison again.
+        """
+        state = self._state
+        first_records = state.load_stream_records()
+        state.stream_records = first_records or ()
+        is_accepted = self.where in state.session.options.confirmed
+        if state.facts.records and first_records is None:
+            problem = f"Cannot read the first record of the streams, {state.facts.records}"
+            if not is_accepted:
+                raise RepairRefused(f"{problem}. To continue without it, use {confirmation(self.where)}")
+            state.accepted_differences = (problem,)
+        elif state.facts.differences and is_accepted:
+            state.accepted_differences = tuple(await state.streams.compare(state.stream_records))
+        if state.accepted_differences:
+            state.stream_records = ()
+            state.advice += [f"Check what you have accepted: {text}." for text in state.accepted_differences]
 
     def _require_confirmed_deletion(self, consumers: Sequence[str], session: ChangeSession) -> None:
         """Raise ``RepairRefused`` if the removal can delete some ``consumers``, and the user has not accepted that."""
@@ -212,10 +236,20 @@ class MoveData(_RemovalStep):
     async def apply(self, change: ConfirmedChange) -> None:
         """Prepare the streams in a few rounds."""
         for _ in range(_MAX_PREPARE_ROUNDS):
+            self._note_doubled_streams()
             await self._state.streams.prepare()
             await self._compare()
             if await self.is_done(change):
                 return
+
+    def _note_doubled_streams(self) -> None:
+        """Write down which streams get a second replica for their move, so that later plans remove it again."""
+        state = self._state
+        doubled = {(plan.account, plan.name) for plan in state.removal.streams if plan.needs_second_replica}
+        if doubled != set(state.facts.doubled):
+            state.note(
+                f"{plural(len(doubled), 'stream')} move through a second replica", doubled=tuple(sorted(doubled))
+            )
 
 
 class StopLeavingNode(_RemovalStep):

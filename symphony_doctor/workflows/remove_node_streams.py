@@ -21,6 +21,7 @@ from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.raft import peer_id
 from symphony_doctor.model.scaling_mark import without_scaling_note
+from symphony_doctor.model.words import join_names
 from symphony_doctor.safety.ledger import LedgerRecord, StreamCopy
 from symphony_doctor.safety.removal import MIN_FAULT_TOLERANT, RemovalPlan, StreamPlan, Treatment
 
@@ -81,11 +82,23 @@ class StreamWork(Struct, frozen=True):
         ]
 
     async def prepare(self) -> None:
-        """Add replicas to the streams and consumers that have too few, or move them, while the node still runs."""
+        """Add replicas to the streams and consumers that have too few, or move them, while the node still runs.
+
+        A stream that moves through a second replica needs two plans: one adds that replica, and the next removes the
+        old one.
+        """
+        doubled = [plan for plan in self.removal.unprepared if plan.needs_second_replica and plan.had > 1]
+        durable_servers = await self._await_durable_replicas(doubled)
 
         async def prepare_stream(account_ledger: Ledger, plan: StreamPlan) -> None:
             """Move a stream off the node or add replicas, and replicate the consumers that its plan lists."""
-            if plan.treatment is Treatment.MOVE and account_ledger.servers is not None:
+            if plan in doubled:
+                await self._leave_second_replica(account_ledger, plan, durable_servers)
+            elif plan.needs_second_replica:
+                # the way back to one replica would be refused while the sources send
+                await scaling.check_sources_idle(account_ledger.account, await account_ledger.account.stream(plan.name))
+                await scaling.scale(account_ledger.account, plan.name, 2)
+            elif plan.treatment is Treatment.MOVE and account_ledger.servers is not None:
                 system = account_ledger.servers.system
                 await evacuation.move(account_ledger.account, system, plan.account, plan.name, self.removal.server)
             elif plan.treatment is Treatment.RAISE or plan.is_marked:
@@ -96,6 +109,34 @@ class StreamWork(Struct, frozen=True):
                 await evacuation.replicate_consumers(account_ledger.account, plan.name, plan.consumers)
 
         await self._for_each_stream(self.removal.unprepared, prepare_stream)
+
+    async def _await_durable_replicas(self, plans: Iterable[StreamPlan]) -> set[str]:
+        """Wait until no crash can delete the replicas of some streams on the remaining nodes. Return their servers."""
+
+        async def servers_of(account_ledger: Ledger, account_plans: Sequence[StreamPlan]) -> set[str]:
+            names = (plan.name for plan in account_plans)
+            record = await account_ledger.record(account_plans[0].account, names)
+            return set().union(*(stream.members for stream in record.streams))
+
+        servers = set[str]().union(*await self._for_each_account(plans, servers_of)) - {self.removal.server}
+        if servers:
+            self.keys.notify(
+                f"Waiting up to a minute until the new replicas on {join_names(sorted(servers))} are durable"
+            )
+            async with self.clients() as clients:
+                await evacuation.await_meta_snapshots(await clients.system((evacuation.RAFTZ,)), servers)
+        return servers
+
+    async def _leave_second_replica(self, account_ledger: Ledger, plan: StreamPlan, durable_servers: set[str]) -> None:
+        """Remove a stream's replica from the leaving node, if its second one is equal and on a durable server."""
+        # an interrupted call may not have finished this
+        await scaling.scale(account_ledger.account, plan.name, 2)
+        record = await account_ledger.record(plan.account, (plan.name,))
+        if differences := await _differences(account_ledger, record, (plan,)):
+            raise RepairFailed("\n".join(differences))
+        for stream in record.streams:
+            for target in durable_servers.intersection(stream.members):
+                await evacuation.hand_over(account_ledger.account, plan.name, target)
 
     async def protect(self) -> None:
         """Prepare interest streams and consumers for the new replicas that the removal of the peer gives them."""

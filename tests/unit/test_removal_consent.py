@@ -1,6 +1,7 @@
 """`remove-node` stops for a risk that has appeared since its confirmation, or since an interrupted call."""
 
 import asyncio
+from pathlib import Path
 from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
@@ -8,8 +9,9 @@ import pytest
 from msgspec.structs import replace
 
 from symphony_doctor.changes.session.runner.node_steps import RestartNode
-from symphony_doctor.model.action import RepairRefused
+from symphony_doctor.model.action import RepairFailed, RepairRefused
 from symphony_doctor.safety.gate import AcceptedRisks
+from symphony_doctor.safety.ledger import LedgerRecord
 from symphony_doctor.testing import healthy
 from symphony_doctor.workflows import remove_node, remove_node_steps
 from symphony_doctor.workflows.remove_node_state import RemovalFacts, RemovalState
@@ -66,6 +68,46 @@ def test_a_continued_removal_stops_for_a_new_consumer_without_a_durable_name(tmp
 
 def test_a_new_durable_consumer_leaves_the_earlier_records_in_place(tmp_path, monkeypatch):
     assert record_again(tmp_path, monkeypatch, ("old", "new")) == ("old",)
+
+
+def call_with_differences(folder, monkeypatch, present, differences, *confirmed):
+    """Run the record and a comparison of one call. ``present`` is what a new record would have."""
+    records = (LedgerRecord(present, ()),)
+
+    async def compare(compared):
+        return [] if compared == records else differences
+
+    monkeypatch.setattr(remove_node_steps, "deleted_consumers", lambda *_: ())
+    monkeypatch.setattr(
+        RemovalState, "streams", SimpleNamespace(record=AsyncMock(return_value=records), compare=compare)
+    )
+    state = removal_of_node3(folder, *confirmed)._state
+    state.removal = SimpleNamespace(**vars(plan()), node="node3")
+    state.replan = AsyncMock(return_value=state.removal)
+    for step in (remove_node_steps.RecordStreams(state), remove_node_steps.CompareReplicas(state)):
+        asyncio.run(step.apply(SimpleNamespace(session=state.session)))
+    return state
+
+
+def test_a_loss_fails_each_further_call_until_the_name_accepts_it(tmp_path, monkeypatch):
+    call_with_differences(tmp_path, monkeypatch, "full", [])
+    for _ in range(2):
+        with pytest.raises(RepairFailed, match=r"(?s)ORDERS is empty.*--yes-destructive node3"):
+            call_with_differences(tmp_path, monkeypatch, "emptied", ["ORDERS is empty"])
+    state = call_with_differences(tmp_path, monkeypatch, "emptied", ["ORDERS is empty"], "node3")
+    assert state.accepted_differences == ("ORDERS is empty",)
+
+
+def test_the_name_accepts_no_difference_that_was_not_reported_yet(tmp_path, monkeypatch):
+    call_with_differences(tmp_path, monkeypatch, "full", [], "node3")
+    with pytest.raises(RepairFailed, match="ORDERS is empty"):
+        call_with_differences(tmp_path, monkeypatch, "emptied", ["ORDERS is empty"], "node3")
+
+
+def test_a_lost_record_is_not_replaced_silently(tmp_path, monkeypatch):
+    Path(call_with_differences(tmp_path, monkeypatch, "full", []).facts.records).unlink()
+    with pytest.raises(RepairRefused, match="Cannot read the first record"):
+        call_with_differences(tmp_path, monkeypatch, "emptied", [])
 
 
 def test_the_removal_that_an_earlier_release_has_begun_is_continued(tmp_path):

@@ -56,7 +56,7 @@ def test_fix_removes_the_keys_of_a_killed_backup_and_is_killed_itself(tmp_path):
 def test_remove_node(tmp_path, version, seed):
     async def scenario():
         async with site.running(tmp_path / "lab", nodes=4, server=server) as one:
-            await site.place(one, "node4", ("basic", "NOTES"), ("tight", "KV_data"), ("alice", "TASKS"))
+            await variants.place_for_removal(one, "node4", version, ("tight", "KV_data"), ("alice", "TASKS"))
             async with clients.busy(one):
                 assert (await _run_losing_keys(one, commands.remove_node(one, "node4"), seed, 0.5)).status == 0
             variants.expect_replicated_consumers(one)

@@ -72,6 +72,39 @@ def test_four_nodes_become_three_under_load(tmp_path: Path) -> None:
     asyncio.run(scenario())
 
 
+def test_a_moved_stream_survives_a_crash_of_its_new_server(tmp_path: Path) -> None:
+    """The removal is killed while the stream has two replicas. The new server is killed once the old one has none."""
+    moved = ("tight", "KV_data")
+
+    async def scenario() -> None:
+        async with site.running(tmp_path / "lab", nodes=4, server=server) as one:
+
+            async def reaches(count: int, *, on_node4: bool) -> None:
+                while True:
+                    holders = (await reading.replicas(one.lab))[moved]
+                    if (len(holders), "node4" in holders) == (count, on_node4):
+                        return
+                    await asyncio.sleep(0.1)
+
+            command = commands.remove_node(one, "node4")
+            await site.place(one, "node4", moved, ("basic", "NOTES"))
+            refused = await commands.run(command)
+            assert (refused.status, "Stream NOTES" in refused.output) == (1, True)
+            await site.place(one, "node1", ("basic", "NOTES"))
+            async with clients.busy(one):
+                for stop_when in (partial(reaches, 2, on_node4=True), partial(reaches, 1, on_node4=False)):
+                    assert (await commands.run(command, stop_when=stop_when)).status == -signal.SIGKILL
+                (target,) = (await reading.replicas(one.lab))[moved]
+                await one.lab.stop_node(target, kill=True)
+                await one.lab.start_node(target)
+                await sample_data.wait_settled(one.lab, [node.name for node in one.lab.nodes], within=audit.WITHIN)
+                assert (await commands.run(command)).status == 0
+            await _assert_three_nodes(one)
+
+    server = server_of(MIDDLE)
+    asyncio.run(scenario())
+
+
 @pytest.mark.drawn("nodes")
 @pytest.mark.parametrize("nodes", [4, 5], ids=["quorum lost", "quorum kept"])
 def test_a_removal_stops_when_a_second_node_fails_and_continues_later(tmp_path: Path, nodes: int) -> None:
@@ -108,7 +141,7 @@ def test_a_removal_stops_when_a_second_node_fails_and_continues_later(tmp_path: 
 def test_five_nodes_become_three_under_load(tmp_path: Path, version: str) -> None:
     async def scenario() -> None:
         async with site.running(tmp_path / "lab", nodes=5, server=server) as one:
-            await site.place(one, "node5", ("basic", "NOTES"), ("tight", "KV_data"), ("alice", "TASKS"))
+            await variants.place_for_removal(one, "node5", version, ("tight", "KV_data"), ("alice", "TASKS"))
             refused = await commands.run(commands.remove_node(one, "node1"))
             assert (refused.status, "PINNED" in refused.output) == (1, True)
             async with clients.busy(one):
@@ -125,7 +158,7 @@ def test_five_nodes_become_three_under_load(tmp_path: Path, version: str) -> Non
 def test_a_removal_that_is_killed_in_each_phase_continues(tmp_path: Path, version: str) -> None:
     async def scenario() -> None:
         async with site.running(tmp_path / "lab", nodes=5, server=server) as one:
-            await site.place(one, "node5", ("basic", "NOTES"), ("alice", "EVENTS"))
+            await variants.place_for_removal(one, "node5", version, ("alice", "EVENTS"))
             async with clients.busy(one):
                 for phase in _PHASES:
                     await _kill_in(one, "node5", phase, 0.0 if "config.set" in phase else 1.0)

@@ -6,8 +6,9 @@ from collections.abc import Callable
 
 import pytest
 
+from symphony_doctor.model.server_versions import DROPS_NEW_REPLICAS
 from tests.support.servers import BETWEEN, LAST_PATCHES, MIDDLE, NEWEST, OLDEST
-from tests.untidy import audit, data
+from tests.untidy import audit, data, site
 from tests.untidy.site import Site
 
 SERVERS = [
@@ -37,3 +38,13 @@ def expect_replicated_consumers(one: Site) -> None:
     """Change the record as ``remove-node`` changes the consumers with one replica."""
     for name in ("single", "volatile"):
         one.records["alice", "ORDERS"].consumers[name].config["num_replicas"] = 0
+
+
+async def place_for_removal(one: Site, node: str, version: str, *names: data.Name) -> None:
+    """Move streams with one replica to a node that will be removed, and NOTES too if it can leave that node again.
+
+    Its account has no tier for the second replica that a move needs on some versions.
+    """
+    await site.place(one, node, *names)
+    can_leave = version == NEWEST or version not in DROPS_NEW_REPLICAS
+    await site.place(one, node if can_leave else "node1", ("basic", "NOTES"))

@@ -3,7 +3,9 @@
 When a peer is removed, the meta leader gives its replicas to other servers, which start empty. That is safe only for
 what has a quorum elsewhere, so the rest is prepared here:
 
-- A stream that cannot have three replicas is moved (``move``).
+- A stream that cannot have three replicas is moved (``move``). The source deletes its replica at once. In the versions
+  ``DROPS_NEW_REPLICAS`` that is too early for a single one, so that stream is scaled to two, and then ``hand_over``
+  removes the old replica.
 - A consumer with one replica gets those of its stream (``replicate_consumers``). Before 2.15 the removal would give it
   two empty ones, which can outvote it (jetstream_cluster.go, removePeerFromStreamLocked).
 - An interest stream has limits retention while it gets a new replica (``protect_before_replacement``), as it has while
@@ -15,13 +17,16 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Final
 
+from msgspec import Struct
 from msgspec.structs import asdict, replace
 
 from symphony_doctor.changes.jetstream import scaling
 from symphony_doctor.changes.jetstream.client import JetStreamClient, until
 from symphony_doctor.changes.jetstream.concurrency import first_election
 from symphony_doctor.changes.jetstream.errors import Code, ignoring
+from symphony_doctor.changes.jetstream.leadership import move_leader
 from symphony_doctor.formats.nats.api_responses import ConsumerInfo, StreamInfo
+from symphony_doctor.model import timing
 from symphony_doctor.model.action import RepairFailed, RepairRefused
 from symphony_doctor.model.raft import peer_id
 from symphony_doctor.model.scaling_mark import (
@@ -40,6 +45,19 @@ from symphony_doctor.safety.scaling import (
 )
 
 MOVE: Final = "$JS.API.ACCOUNT.STREAM.MOVE"
+RAFTZ: Final = "$SYS.REQ.SERVER.PING.RAFTZ"
+_META_GROUP: Final = "_meta_"
+
+
+class _Entries(Struct):
+    first_seq: int
+    last_seq: int
+
+
+class _MetaLog(Struct):
+    """The meta group in RAFTZ. ``wal`` has the entries that no snapshot has replaced yet."""
+
+    wal: _Entries
 
 
 def peers_of(info: StreamInfo) -> frozenset[str]:
@@ -129,6 +147,49 @@ async def move(account: JetStreamClient, system: JetStreamClient, key: str, stre
     # Scaling to the unchanged count gives it its own retention back.
     await scaling.scale(account, stream, replicas)
     await scaling.settle_consumers(account, info)
+
+
+async def await_meta_snapshots(system: JetStreamClient, servers: Collection[str]) -> None:
+    """Wait until each server has a snapshot of the meta group with its present replicas. Raises ``RepairFailed``.
+
+    No request forces such a snapshot, but a timer takes one every minute.
+    """
+    last_entries: dict[str, int] = {}
+    waiting = set(servers)
+
+    async def have_snapshots() -> bool:
+        for server in sorted(waiting):
+            report = await system.server(server, "RAFTZ", dict[str, dict[str, _MetaLog]], group=_META_GROUP)
+            for groups in (report or {}).values():
+                entries = groups[_META_GROUP].wal
+                if entries.first_seq > last_entries.setdefault(server, entries.last_seq):
+                    waiting.discard(server)
+        return not waiting
+
+    if not await until(have_snapshots, 2 * timing.META_SNAPSHOT + timing.ELECTION, every=1):
+        raise RepairFailed(
+            f"{min(waiting)} has not written a snapshot of the meta group, so a crash would delete its new replicas. "
+            "If its nats.config sets meta_compact or meta_compact_size, remove that and reload the server"
+        )
+
+
+async def hand_over(account: JetStreamClient, stream: str, target: str) -> None:
+    """Scale a stream with two replicas down to the one on ``target``. Raises ``RepairRefused`` or ``RepairFailed``.
+
+    The caller must know that this replica is complete and durable.
+    """
+    for consumer in await account.consumers(stream):
+        # a single replica would lose its unacknowledged messages. The server lowers the count again with the stream's
+        if consumer.members == 1 and scaling.has_name(consumer):
+            await account.update_consumer(stream, {**consumer.config, "num_replicas": 2})
+            await _settle_consumer(account, stream, consumer.name, 2, dead_peer="")
+    # the leader's replica stays, and only a leader is sure to have applied all that was acknowledged
+    replicated = [consumer.name for consumer in await account.consumers(stream) if consumer.members > 1]
+    for name in (*replicated, ""):
+        if not await move_leader(account, stream, name, to=target):
+            raise RepairFailed(f"{target} does not become the leader of {name or stream}")
+    await scaling.scale(account, stream, 1)
+    await scaling.settle_consumers(account, await account.stream(stream))
 
 
 async def _request_move(

@@ -445,7 +445,7 @@ async def _consumers_to_limit(account: JetStreamClient, info: StreamInfo, mark: 
     if not scales_consumers_separately(info.version) or info.config.get("retention") == "workqueue":
         return []
     consumers = await account.consumers(stream) if info.state.consumer_count else []
-    named_consumers = list(filter(_has_name, consumers))
+    named_consumers = list(filter(has_name, consumers))
     # `is_held` marks an interest stream, which has limits retention only during the scaling
     if mark.is_held and len(named_consumers) < len(consumers):
         raise RepairRefused(
@@ -486,11 +486,12 @@ async def _correct_consumer_peers(account: JetStreamClient, stream: str, names: 
     for name in names:
         consumer = await account.find_consumer(stream, name)
         # a consumer without a name in its configuration takes no update
-        if consumer is not None and _has_name(consumer):
+        if consumer is not None and has_name(consumer):
             await account.update_consumer(stream, consumer.config)
 
 
-def _has_name(consumer: ConsumerInfo) -> bool:
+def has_name(consumer: ConsumerInfo) -> bool:
+    """Tell whether a consumer has a name in its configuration, without which it takes no update."""
     return bool(consumer.config.get("durable_name") or consumer.config.get("name"))
 
 

@@ -73,6 +73,34 @@ def test_the_only_copy_is_not_moved_from_a_full_node() -> None:
     assert "node4 is full" in _refusal(changed(cluster, "node4", jetstream=full), "node4").reason
 
 
+def _running(version: str, *servers: str) -> Cluster:
+    """Return four nodes of a version, with the stream ONE on some servers."""
+    cluster = _with(healthy(4), stream_state("ONE", USER, list(servers)))
+    for node in cluster.nodes:
+        cluster = changed(cluster, node.name, server=Seen(replace(node.server.get(), version=version), "VARZ"))
+    return cluster
+
+
+@pytest.mark.parametrize(
+    ("version", "expected"),
+    [("2.11.11", False), ("2.12.2", False), ("2.12.8", True), ("2.14.6", True), ("2.15.1", False)],
+)
+def test_a_single_copy_moves_through_a_second_replica_if_a_crash_could_delete_it(
+    version: str, *, expected: bool
+) -> None:
+    removal = _plan(_running(version, "node4"), "node4", has_access=False)
+    (one,) = (plan for plan in removal.streams if plan.name == "ONE")
+    assert (one.treatment, one.needs_second_replica) == (Treatment.MOVE, expected)
+
+
+@pytest.mark.parametrize(("doubled", "replicas"), [((), 2), (((USER, "ONE"),), 1)])
+def test_only_a_second_replica_of_the_move_is_removed_again(
+    doubled: tuple[tuple[str, str], ...], replicas: int
+) -> None:
+    removal = plan_removal(_running("2.12.8", "node4", "node1"), "node4", lambda _: False, doubled=doubled)
+    assert [plan.replicas for plan in removal.streams if plan.name == "ONE"] == [replicas]
+
+
 def test_three_nodes_must_remain() -> None:
     assert "2 nodes would remain" in _refusal(healthy(3), "node3").reason
 
