@@ -8,7 +8,7 @@ behind. So the log is moved aside, and the others elect their leaders before the
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from functools import cached_property
 from typing import Final
 
@@ -32,8 +32,10 @@ from symphony_doctor.safety.node_store import (
     denied_data,
     has_vanished_store,
     have_same_ending,
+    held_by,
     held_streams,
     runs_with_other_store,
+    stored_replicated_streams,
     stream_directories,
     unused_stores,
     will_be_clustered,
@@ -44,6 +46,8 @@ META_GROUP: Final = "_meta_"
 
 GROUP_NAME: Final = r"S-[\w-]{1,62}"
 """The name of a stream's Raft group, which becomes part of a path."""
+
+_FILE_GROUP: Final = r"S-R\d+F-.*"
 
 
 class TornStream(Struct, frozen=True):
@@ -111,6 +115,36 @@ class StoreDamages:
                 keys.append(torn.key)
         return keys
 
+    def without_log(self, node: Node, raft_groups: Collection[str]) -> list[TornStream]:
+        """Return the replicated streams of a node whose Raft log may not be among the ``raft_groups`` in its store.
+
+        A stream whose group is unknown counts if the store has fewer logs than replicated streams.
+        """
+        if is_last_peer(node):
+            return []
+        groups = dict(self._expected_streams(node))
+        unlogged = {key: group for key, group in groups.items() if group and group not in raft_groups}
+        if self._prediction.assignments is None:
+            replicated = self._replicated_on_disk(node)
+            log_count = sum(bool(re.fullmatch(_FILE_GROUP, group)) for group in raft_groups)
+            if log_count < len(replicated):
+                unlogged.update({key: "" for key in replicated if not groups.get(key)})
+        return [TornStream(key, group, has_messages=True) for key, group in unlogged.items()]
+
+    def _replicated_on_disk(self, node: Node) -> set[StreamKey]:
+        """Return the replicated streams on a node's disk. An encrypted one counts if another node has it too."""
+        elsewhere = held_by(self._cluster, *(other.name for other in self._cluster.nodes if other is not node))
+        directories = items_of(node.stream_directories)
+        encrypted = {StreamKey(directory.account, directory.name) for directory in directories if directory.encrypted}
+        return stored_replicated_streams((node,)).keys() | (encrypted & elsewhere)
+
+    def can_replace(self, node: Node, replica: TornStream) -> bool:
+        """Tell whether the other nodes are known to fill a node's replica completely if it starts without messages."""
+        stream = self._cluster.stream(replica.key.account, replica.key.name)
+        if stream is None or stream.config.num_replicas == 1:
+            return False
+        return not self._reason_against_stream_refill(node, stream, replace(replica, has_messages=False))
+
     def _torn_parts(self, node: Node) -> StoreDamage:
         """Return the streams whose files a node's store lacks, and whether its meta group state is damaged.
 
@@ -150,7 +184,7 @@ class StoreDamages:
     def _torn_streams(self, node: Node) -> Iterator[TornStream]:
         """Yield the file streams of a node whose messages or Raft log are missing from its disk.
 
-        On a stopped node only a Raft log without messages counts, because a plain start repairs the rest safely.
+        On a stopped node only a Raft log without messages counts, because each start by the doctor handles the rest.
         """
         directories = node.stream_directories
         if isinstance(directories, Missing) and not directories.is_absence:
@@ -315,7 +349,7 @@ def _may_be_store_in_use(node: Node, path: str) -> bool:
 def _is_torn(node: Node, layout: StoreLayout | None, raft_group: str, *, has_messages: bool) -> bool:
     """Tell whether a node's disk lacks a stream's messages or Raft log, in a way that a plain start does not repair.
 
-    A running server needs both on disk. On a stopped node, only a Raft log without its messages is harmful. ``layout``
+    A running server needs both on disk. On a stopped node, only a Raft log without its messages counts. ``layout``
     lists the Raft logs in the store. If it is ``None``, for unknown, the log is assumed to exist.
     """
     # a stream has no Raft log if it has one replica, or if its other peers were removed

@@ -61,6 +61,11 @@ class StreamFiles(Struct):
         return [f"msgs/{name}" for name in block_names(names)]
 
     @property
+    def has_messages(self) -> bool:
+        """Tell whether any message block has content."""
+        return any(self.files[block].size for block in self.blocks)
+
+    @property
     def extent(self) -> tuple[int, int]:
         """Return the number and the size of the last block. This pair grows unless the stream is cut or purged."""
         for block in reversed(self.blocks):

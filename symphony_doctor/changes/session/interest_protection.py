@@ -4,17 +4,18 @@ Such a server learns of a stream before its consumers, and drops the messages th
 ``noInterest``). Its replica then counts as current. If it leads the stream or a consumer, these messages are lost.
 
 So the streams are switched to limits retention until the server has their consumers, as during a scaling. They get the
-same metadata key, which JS022 reports after an interruption. JS016 reports losses in streams that were not switched.
+same metadata key, which JS022 reports after an interruption.
 """
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Sequence
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 from typing import Final
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from symphony_doctor.changes.jetstream import evacuation, ledger, scaling
 from symphony_doctor.changes.jetstream.client import JetStreamClient
@@ -25,19 +26,16 @@ from symphony_doctor.changes.session.dialogue import Dialogue
 from symphony_doctor.changes.session.temporary_keys import TemporaryKeys
 from symphony_doctor.common.polling import poll
 from symphony_doctor.formats.nats.api_responses import StreamInfo
+from symphony_doctor.model import timing
 from symphony_doctor.model.action import Access
-from symphony_doctor.model.cluster import Cluster, Node
+from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import doctor_command
-from symphony_doctor.model.evidence import Missing, Reason
 from symphony_doctor.model.jetstream import Stream
 from symphony_doctor.model.keys import system_account
 from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.raft import peer_id
-from symphony_doctor.model.retention import setting
-from symphony_doctor.model.scaling_mark import mark_in
 from symphony_doctor.model.words import first_few, plural
-from symphony_doctor.safety.lost_machines import has_lost_store
-from symphony_doctor.safety.node_store import meta_store
+from symphony_doctor.safety.empty_start import follower_ids, interest_streams_on
 
 _ARRIVAL_SECONDS: Final = 120.0
 """Seconds in which a server must start, and get the consumers."""
@@ -46,16 +44,10 @@ _RESPONSE_SECONDS: Final = 2.0
 _ACCOUNTS_AT_ONCE: Final = 8
 
 
-def may_start_empty(node: Node) -> bool:
-    """Tell whether a node has lost its store, or its whole data directory is not there."""
-    meta = meta_store(node)
-    return has_lost_store(node) or (isinstance(meta, Missing) and meta.reason is Reason.DATA_NOT_FOUND)
-
-
 class InterestProtection(Struct, frozen=True):
     """The protection of a ``cluster`` while the replicas of some ``servers`` that are down begin again empty.
 
-    It never prevents a start: its failures are warnings.
+    ``accept`` gets the streams that cannot be protected, and raises unless the block may run anyway.
     """
 
     cluster: Cluster
@@ -64,6 +56,18 @@ class InterestProtection(Struct, frozen=True):
     dialogue: Dialogue
     has_failed: Callable[[], Awaitable[bool]]
     """returns true once a started process has exited"""
+    accept: Callable[[Sequence[Stream]], None]
+
+    async def with_leaders(self, observe: Callable[[], Awaitable[Cluster]]) -> InterestProtection:
+        """Wait for the elections of the streams at risk, whose other nodes may have started just before."""
+        cluster = self.cluster
+        async for attempt in poll(timing.ELECTION, every=1):
+            if attempt.count > 1:
+                cluster = await observe()
+            streams = interest_streams_on(cluster, self.servers)
+            if all(stream.by_leader or not self._can_change(stream) for stream in streams):
+                break
+        return replace(self, cluster=cluster)
 
     @asynccontextmanager
     async def around(self) -> AsyncIterator[None]:
@@ -74,52 +78,26 @@ class InterestProtection(Struct, frozen=True):
         restore interest retention. After a failure of the block, do not wait. After an interrupt, the streams keep
         limits retention.
         """
-        streams = [stream for stream in self.cluster.streams if self._is_at_risk(stream)]
-        is_any_up = any(node.is_up for node in self.cluster.nodes)
-        switched = await self._switch_to_limits(streams) if streams and is_any_up else []
+        streams = interest_streams_on(self.cluster, self.servers)
+        # a request that has failed may still have taken effect, so each attempt is undone
+        switched = [stream for stream in streams if stream.by_leader and self._can_change(stream)]
+        protected = await self._switch_to_limits(switched) if switched else []
         try:
+            if unprotected := [stream for stream in streams if stream not in protected]:
+                self.accept(unprotected)
             yield
         except FAILURES:
             await self._restore_retention(switched, seconds=0.0)
             raise
         await self._restore_retention(switched, _ARRIVAL_SECONDS)
 
-    def _is_at_risk(self, stream: Stream) -> bool:
-        """Tell whether a stream has or had interest retention, and may have a replica on one of the servers."""
-        scaling_note = mark_in(stream.config)
-        was_switched = scaling_note is not None and scaling_note.is_held
-        is_interest = setting(stream.config, "retention") == "interest" or was_switched
-        if not is_interest or stream.config.num_replicas <= 1:
-            return False
-        if not stream.by_leader:
-            return True  # only the leader's report shows where the replicas are
-        return not _follower_ids(stream).isdisjoint(map(peer_id, self.servers))
-
     async def _switch_to_limits(self, streams: list[Stream]) -> list[Stream]:
-        """Switch interest streams to limits retention, and warn of those that stay unprotected.
-
-        A stream needs a leader, and a login to its account. Return all streams for which the switch was tried, because
-        a request that has failed may still have taken effect.
-        """
-        changeable = [stream for stream in streams if stream.by_leader and self._can_change(stream)]
-        protected = []
-        if changeable:
-            self.dialogue.notify(f"Hold {plural(len(changeable), 'interest stream')} at limits retention meanwhile ...")
-            protected = await self._change_each(changeable, evacuation.suspend_interest_retention)
+        """Switch interest streams to limits retention, and return those that this protects."""
+        self.dialogue.notify(f"Hold {plural(len(streams), 'interest stream')} at limits retention meanwhile ...")
+        switched = await self._change_each(streams, evacuation.suspend_interest_retention)
         # An empty server replays the meta log from its beginning, so it would create the stream with interest
         # retention. The switch protects the stream only once it is part of a snapshot of the meta group.
-        if protected and not await self._put_into_snapshot():
-            protected = []
-        self._warn_of_unprotected(streams, protected)
-        return changeable
-
-    def _warn_of_unprotected(self, streams: list[Stream], protected: list[Stream]) -> None:
-        """Warn that new replicas can lack messages of those ``streams`` that are not ``protected``."""
-        if unprotected := [stream.name for stream in streams if stream not in protected]:
-            self.dialogue.warn(
-                f"New replicas can lack messages of these interest streams: {first_few(unprotected, 3)}. "
-                f"Check with {doctor_command('run')} before you restart another node"
-            )
+        return switched if switched and await self._put_into_snapshot() else []
 
     def _can_change(self, stream: Stream) -> bool:
         """Tell whether the doctor can log in to both the account of a stream and the system account."""
@@ -199,15 +177,9 @@ class InterestProtection(Struct, frozen=True):
         return changed
 
 
-def _follower_ids(stream: Stream) -> set[str]:
-    """Return the ids of the peers that follow the leader of a stream."""
-    replicas = stream.state.replicas if stream.state else ()
-    return {replica.peer or peer_id(replica.name) for replica in replicas}
-
-
 def _expected_replica_count(stream: Stream, expected_peers: set[str]) -> int:
     """Return how many replicas a stream will have once the ``expected_peers`` run. Its other followers stay down."""
-    peers_staying_down = _follower_ids(stream) - expected_peers
+    peers_staying_down = follower_ids(stream) - expected_peers
     return stream.config.num_replicas - len(peers_staying_down)
 
 

@@ -109,7 +109,7 @@ class _StreamInPoint(Struct, frozen=True):
         if not self._has_same_directories(files_now):
             is_whole = was_assigned and await self._is_refilled_by_peers(files_now, cluster, served_consumers)
         elif files_now.extent < self.files.extent:
-            is_whole = was_assigned and await self._has_shrunk_harmlessly(present_folder, cluster)
+            is_whole = was_assigned and await self._has_shrunk_harmlessly(present_folder, files_now, cluster)
         else:
             is_whole = was_assigned or await self.is_on_all_replicas(cluster)
 
@@ -133,12 +133,12 @@ class _StreamInPoint(Struct, frozen=True):
             if f"obs/{name}/{self.marker_name}" not in files_now.marker_files
         }
 
-    async def _has_shrunk_harmlessly(self, present_folder: str, cluster: Cluster) -> bool:
+    async def _has_shrunk_harmlessly(self, present_folder: str, files_now: StreamFiles, cluster: Cluster) -> bool:
         """Tell whether a smaller stream has lost nothing: its files show expiry or compaction, or it is still served.
 
         A stream that the cluster still serves from the same directory can be smaller because a client has purged it.
         """
-        return await self.has_only_shrunk(present_folder, cluster) or await self.is_served(cluster)
+        return await self.has_only_shrunk(present_folder, files_now, cluster) or await self.is_served(cluster)
 
     async def _is_refilled_by_peers(
         self, files_now: StreamFiles, cluster: Cluster, served_consumers: Collection[tuple[str, str, str]]
@@ -158,20 +158,25 @@ class _StreamInPoint(Struct, frozen=True):
         config = await self.shell.read(f"{self.folder}/meta.inf") or b""
         return b'"num_replicas":' in config and b'"num_replicas":1' not in config
 
-    async def has_only_shrunk(self, present_folder: str, cluster: Cluster) -> bool:
+    async def has_only_shrunk(self, present_folder: str, files_now: StreamFiles, cluster: Cluster) -> bool:
         """Tell whether the files show a harmless reason why the stream is smaller now than in the restore point.
 
         Look at the last message in the restore point. If it has expired, so have all older ones. If it is still in
-        the live store at ``present_folder``, the server has only compacted its files.
+        the live store at ``present_folder``, the server has only compacted its files, or has fetched them again.
         """
         last = await last_message(self.shell, self.folder, self.files)
         if last is None or not last.sequence:
             return False  # the restore point is unreadable, or has no message to look for
         if await self._has_expired(last.at, cluster.observed_at):
             return True
-        last_block = self.files.blocks[-1]
-        present_content = await self.shell.read(f"{present_folder}/{last_block}") or b""
-        return raft_state.is_readable(present_content) and last in raft_state.records(present_content)
+        for block in reversed(files_now.blocks):
+            content = await self.shell.read(f"{present_folder}/{block}") or b""
+            if not raft_state.is_readable(content):
+                return False
+            records = list(raft_state.records(content))
+            if any(record.sequence <= last.sequence for record in records):
+                return last in records
+        return False
 
     async def _has_expired(self, stored_at: float, now: float) -> bool:
         """Tell whether a message that was stored at ``stored_at`` is certain to have passed the stream's max_age."""

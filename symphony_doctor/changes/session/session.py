@@ -12,6 +12,7 @@ import posixpath
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager, nullcontext
+from functools import partial
 from pathlib import Path
 from typing import Final, Protocol
 
@@ -22,7 +23,7 @@ from symphony_doctor.changes.nodes.processes import Launch, ServerResources, has
 from symphony_doctor.changes.nodes.shell import NodeFailed, NodeShell
 from symphony_doctor.changes.session.access import RepairAccess
 from symphony_doctor.changes.session.dialogue import APPLY, Dialogue
-from symphony_doctor.changes.session.interest_protection import InterestProtection, may_start_empty
+from symphony_doctor.changes.session.interest_protection import InterestProtection
 from symphony_doctor.changes.session.journal import default_directory, open_journal
 from symphony_doctor.changes.session.launches import Launches, StoppedNode
 from symphony_doctor.changes.session.locks import Locks
@@ -31,19 +32,22 @@ from symphony_doctor.changes.session.repair_options import RepairOptions
 from symphony_doctor.changes.session.server_resources import node_at, server_resources_in
 from symphony_doctor.changes.session.start_protection import StartProtection, StartProtectionState, StreamsAtRisk
 from symphony_doctor.changes.session.temporary_keys import TemporaryKeys
+from symphony_doctor.changes.session.unlogged_replicas import UnloggedReplicas, find_unlogged_replicas
 from symphony_doctor.common.errors import NotDoneError
 from symphony_doctor.common.polling import poll
 from symphony_doctor.model import timing
 from symphony_doctor.model.action import RepairFailed
 from symphony_doctor.model.check import Check
 from symphony_doctor.model.cluster import Cluster, with_earlier
-from symphony_doctor.model.command import Operation, repair_advice
+from symphony_doctor.model.command import Operation, confirmation, repair_advice
 from symphony_doctor.model.evidence import Seen
+from symphony_doctor.model.jetstream import Stream
 from symphony_doctor.model.keys import push_cost
 from symphony_doctor.model.report import Report
 from symphony_doctor.model.restore_points import UNFINISHED_COPY
 from symphony_doctor.model.stateful_sets import namespace_of
-from symphony_doctor.model.words import join_names, plural
+from symphony_doctor.model.words import first_few, join_names, plural
+from symphony_doctor.safety.empty_start import at_risk_in_start
 from symphony_doctor.safety.gate import AcceptedRisks, Gate, GateRefusal, RefusalKind
 from symphony_doctor.safety.gate_retry import seconds_to_wait
 from symphony_doctor.sources.deadline import pause_after
@@ -125,6 +129,7 @@ class ChangeSession:
         """by node name: a context to enter around its next start, which adds a signing key to the system account"""
         self.launches = Launches(dialogue.secrets)
         self.protection_state = StartProtectionState()
+        self._confirmed_losses: set[tuple[str, str]] = set()
         self._observer = observer
         self._keeps_left_keys = False
         """the user has declined to remove the temporary signing keys of interrupted commands"""
@@ -184,6 +189,14 @@ class ChangeSession:
     def ask_again(self) -> None:
         """Require a confirmation for the next plan, because it has a cost that the last one did not cover."""
         self.is_confirmed = False
+
+    def confirms_loss(self, name: str, loss: str) -> bool:
+        """Tell whether the user accepts a ``loss`` on the node ``name``, by an option or by typing that name once."""
+        is_confirmed = name in self.options.confirmed or (name, loss) in self._confirmed_losses
+        if not is_confirmed and not self.dialogue.agrees_to_loss(loss, name):
+            return False
+        self._confirmed_losses.add((name, loss))
+        return True
 
     @property
     def access(self) -> RepairAccess:
@@ -465,9 +478,9 @@ class ConfirmedChange:
         if nodes and not accepted_risks.is_outage:
             await self.session.observe()
             await self._ask_gate([node.name for node in nodes], operation, accepted_risks)
-        needing_restore_point: set[str] = set()
+        risky_starts: set[str] = set()
         if operation is Operation.RESTART:
-            needing_restore_point = await self._check_before_restart(nodes)
+            risky_starts = await self._check_before_restart(nodes)
         if ready is not None:
             await ready()
 
@@ -480,7 +493,7 @@ class ConfirmedChange:
             if operation is Operation.STOP:
                 await self._end(node, resources, operation)
             else:
-                await self._restart(node, resources, is_risky=node.name in needing_restore_point)
+                await self._restart(node, resources, is_risky=node.name in risky_starts)
 
     def _remember_if_running(self, node: NodeShell, accepted_risks: AcceptedRisks) -> None:
         """Record that a node ran before the doctor stopped it, so that the runner starts it again after a failure."""
@@ -491,16 +504,17 @@ class ConfirmedChange:
     async def _check_before_restart(self, nodes: Sequence[NodeShell]) -> set[str]:
         """Check that nodes may start again, before any of them stops. Raises ``GateRefused``.
 
-        Return the names of those whose start needs a restore point.
+        Return the names of those whose store needs work between the stop and the start.
         """
         for node in nodes:
             self._require_start_permitted(node, Operation.RESTART)
-        needing_restore_point = set()
+        risky_starts = set()
         for node in nodes:
             at_risk = await self.examine(node, Operation.RESTART)
-            if at_risk.needs_restore_point:
-                needing_restore_point.add(node.name)
-        return needing_restore_point
+            unlogged = await self._unlogged_replicas(node, Operation.RESTART)
+            if at_risk.needs_restore_point or unlogged.replaceable:
+                risky_starts.add(node.name)
+        return risky_starts
 
     async def start(self, node: NodeShell, accepted_risks: AcceptedRisks, *, is_changed: bool = False) -> None:
         """Read the cluster again, and start a node if the gate finds that safe now. Raises ``GateRefused``.
@@ -508,9 +522,9 @@ class ConfirmedChange:
         The gate is not asked during a planned outage. But no ``accepted_risks`` override an absolute refusal, or an
         unfinished copy of the store.
 
-        Before the start, copy the streams that the server could delete to a restore point. If they need one while an
-        earlier server process still runs, wait for its end; if it does not end, warn and do not start. ``is_changed``
-        means that the command has changed the node's store or name.
+        Before the start, copy the streams that the server could delete to a restore point, and move replicas without
+        their Raft log aside. If that is needed while an earlier server process still runs, wait for its end; if it
+        does not end, warn and do not start. ``is_changed`` means that the command has changed the node's store or name.
         """
         cluster = await self.session.observe()
         observed = node_at(cluster, node)
@@ -524,31 +538,84 @@ class ConfirmedChange:
 
         has_running_process = bool(await sign_of_life(node, resources))
         if not has_running_process:
-            await self.keep_streams(node, is_changed=is_changed)
+            await self._prepare_store(node, is_changed=is_changed)
         else:
             at_risk = await self.start_protection.examine(node, cluster, is_changed=is_changed)
-            if at_risk.needs_restore_point:
+            unlogged = await self._unlogged_replicas(node, Operation.START)
+            if at_risk.needs_restore_point or unlogged.replaceable:
                 # if this server is shutting down, the next one would start without a restore point
                 if why_not_ended := await services.wait_for_end(node, resources):
                     self.session.dialogue.warn(f"{node.name}: not started, because {why_not_ended}")
                     return
                 await self.session.observe()
-                await self.keep_streams(node, is_changed=is_changed)
+                await self._prepare_store(node, is_changed=is_changed)
 
         # a server that starts with an empty store can drop the messages of interest streams
-        empty_servers = [observed.peer_name] if observed and may_start_empty(observed) else []
-        async with self.protecting_interest_streams(empty_servers):
+        empty_servers = [observed.peer_name] if observed and at_risk_in_start(cluster, observed) else []
+        async with self.protecting_interest_streams(empty_servers, node.name):
             await self._launch(node, resources)
 
-    def protecting_interest_streams(self, servers: Collection[str]) -> AbstractAsyncContextManager[None]:
-        """Return a context that protects the interest streams, for a block in which ``servers`` get empty replicas."""
+    @asynccontextmanager
+    async def protecting_interest_streams(self, servers: Sequence[str], name: str = "") -> AsyncIterator[None]:
+        """Protect the interest streams during a block in which ``servers`` get empty replicas, or refuse that block.
+
+        ``name`` is the node that starts, by default the first of the servers. Raises ``GateRefused``.
+        """
         if not servers:
-            return nullcontext()
+            yield
+            return
         session = self.session
         protection = InterestProtection(
-            session.cluster, servers, session.keys, session.dialogue, has_failed=session.launches.has_any_exited
+            session.cluster,
+            servers,
+            session.keys,
+            session.dialogue,
+            has_failed=session.launches.has_any_exited,
+            accept=partial(self._accept_unprotected, name or servers[0]),
         )
-        return protection.around()
+        async with (await protection.with_leaders(session.observe)).around():
+            yield
+
+    def _accept_unprotected(self, name: str, streams: Sequence[Stream]) -> None:
+        """Raise ``GateRefused`` unless a node may start empty, although some interest streams are not protected."""
+        session = self.session
+        access = session.access
+        can_refill = access.makes_keys or all(access.has_key(stream.account, session.cluster) for stream in streams)
+        if name in session.key_starts and can_refill:
+            return  # no earlier start can bring the system account, with which the new replicas are compared
+        stream_names = first_few([stream.name for stream in streams], 3)
+        loss = f"The empty store of {name} can get only a part of these interest streams: {stream_names}"
+        if all(stream.by_leader for stream in streams) and can_refill:
+            alternative = "Raise their limits if they are nearly full, and try again"
+        else:
+            alternative = "Start the nodes that have them first, and use --system-key and --temporary-keys"
+        self._require_confirmed(name, Operation.START, loss, alternative)
+
+    def _require_confirmed(self, name: str, operation: Operation, loss: str, alternative: str) -> None:
+        """Raise ``GateRefused`` unless the user accepts a possible ``loss`` at the next start of a node."""
+        if not self.session.confirms_loss(name, loss):
+            advice = f"{alternative}. To accept the risk instead, use {confirmation(name)}"
+            raise GateRefused((name,), operation, GateRefusal(RefusalKind.NEXT_START, loss, advice=advice))
+
+    async def _unlogged_replicas(self, node: NodeShell, operation: Operation) -> UnloggedReplicas:
+        """Return the replicas of a node that lack their Raft log. Raises ``GateRefused`` if its start can cut one."""
+        session = self.session
+        unlogged = await find_unlogged_replicas(node, session.cluster, self.start_protection, session.shells)
+        if unlogged.endangered:
+            streams = first_few([key.name for key in unlogged.endangered], 3)
+            loss = f"{node.name} lacks the Raft log of {streams}, and can lose messages by repeating a purge"
+            alternative = "To copy these again, it needs room for them, and the other nodes up and read with --ssh"
+            self._require_confirmed(node.name, operation, loss, alternative)
+        return unlogged
+
+    async def _prepare_store(self, node: NodeShell, *, is_changed: bool = False) -> None:
+        """Make the restore point of a stopped node, and let it start without the messages that lack their Raft log."""
+        unlogged = await self._unlogged_replicas(node, Operation.START)
+        await self.keep_streams(node, is_changed=is_changed)
+        if unlogged.replaceable:
+            replicas = plural(len(unlogged.replaceable), "replica")
+            self.session.dialogue.warn(f"{node.name}: move {replicas} without a Raft log to {unlogged.backup} ...")
+            await unlogged.move_aside(node)
 
     async def start_saved(self, node: NodeShell, resources: ServerResources) -> None:
         """Start a node during a planned outage, for a command that has saved its store and compares it itself."""
@@ -595,7 +662,7 @@ class ConfirmedChange:
         await self.start_protection.keep(node, at_risk, self.session.cluster)
 
     async def _restart(self, node: NodeShell, resources: ServerResources, *, is_risky: bool) -> None:
-        """Restart a node. If its start ``is_risky``, make a restore point while it is down.
+        """Restart a node. If its start ``is_risky``, prepare its store while it is down.
 
         Otherwise prefer a single restart command of the service manager, which completes even if the doctor exits.
         """
@@ -605,7 +672,7 @@ class ConfirmedChange:
         await self._end(node, resources, Operation.RESTART)
         if is_risky:
             await self.session.observe()
-            await self.keep_streams(node)
+            await self._prepare_store(node)
         await self._launch(node, resources)
 
     async def _end(self, node: NodeShell, resources: ServerResources, operation: Operation) -> None:

@@ -177,7 +177,7 @@ class StartRisks(Struct, frozen=True):
         if not to_copy:
             return StreamsAtRisk(store, is_in_earlier_point=bool(last_replicas))
 
-        shortage = await _lack_of_room_for_point(shell, node, store, to_copy, stored=stored, version=version)
+        shortage = await lack_of_room_for_copy(shell, node, store, to_copy, stored=stored, version=version)
         refusal = f"Its start can delete {plural(len(to_copy), 'stream')}, and {shortage}" if shortage else ""
         return StreamsAtRisk(store, to_copy, refusal)
 
@@ -397,7 +397,7 @@ def describe_losses(remaining: RemainingPoints) -> str:
     return f"{deletion} after the start. The doctor has kept a copy. {repair_advice()}"
 
 
-async def _lack_of_room_for_point(
+async def lack_of_room_for_copy(
     shell: NodeShell,
     node: Node,
     store: str,
@@ -406,9 +406,9 @@ async def _lack_of_room_for_point(
     stored: Mapping[StreamKey, StreamFiles],
     version: str,
 ) -> str:
-    """Return why the disk has too little room for a restore point with the streams ``to_copy``; empty if it fits.
+    """Return why the disk has too little room for a second copy of the streams ``to_copy``; empty if it fits.
 
-    The point is made beside the ``store``. If both are on one device, enough room must also remain for the node's
+    The copy is beside the ``store``. If both are on one device, enough room must also remain for the node's
     server, which has the NATS ``version`` and all the ``stored`` streams.
     """
     parent_location = await locate(shell, posixpath.dirname(store))

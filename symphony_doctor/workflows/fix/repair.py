@@ -48,7 +48,7 @@ from symphony_doctor.workflows.fix.differences import with_differences
 from symphony_doctor.workflows.fix.display import PlanDisplay, command_printer
 from symphony_doctor.workflows.fix.harm import AppliedStep, Harm
 from symphony_doctor.workflows.fix.ineffective import ineffective_remedies
-from symphony_doctor.workflows.fix.planner import Planner, WholePlan, permits_of
+from symphony_doctor.workflows.fix.planner import Planner, WholePlan, permits_of, with_permits
 from symphony_doctor.workflows.fix.progress import RepairProgress
 from symphony_doctor.workflows.fix.restarts import Restarts, renamed_nodes
 from symphony_doctor.workflows.fix.result import RepairResult, report_result
@@ -221,7 +221,10 @@ class RepairRun:
         permits = whole_plan.permits | permits_of(session.options)
         access = planner.access(permits)
         # a node keeps its present name during the round, even if the plan changes its server_name
-        with session.using(self._request_with_node_names(whole_plan.plan)):
+        request = self._request_with_node_names(whole_plan.plan)
+        # the start of an empty node logs in to the accounts of its interest streams
+        options = with_permits(session.options, whole_plan.permits & {Permit.TEMPORARY_KEYS})
+        with session.using(request, options=options):
             return await self._apply(report, whole_plan, access, unchosen)
 
     async def _apply(

@@ -26,7 +26,7 @@ from symphony_doctor.model.restore_points import UNFINISHED_COPY
 from symphony_doctor.safety.gate import OUTAGE
 from symphony_doctor.safety.node_store import StreamKey
 from symphony_doctor.sources.node.directory import NodeDirectory
-from symphony_doctor.testing import changed, healthy
+from symphony_doctor.testing import SYMPHONY, changed, healthy
 from symphony_doctor.testing.parts import USER
 from tests.support.sessions import NO_FINDINGS, FakeSession, without
 from tests.support.shell_tools import TOOLS, install_tools
@@ -262,7 +262,12 @@ def test_a_replica_is_kept_unless_the_others_run_the_same_raft_group(node, is_sa
     (node.raft / (stream.state.raft_group if is_same_stream else "S-R3F-earlier")).mkdir()
     node.rename()
     kept = []
-    node.restart(lambda: kept.extend(copy.name for copy in node.kept))
+
+    def serve():
+        kept.extend(copy.name for copy in node.kept)
+        node.add_stream(stream.account, stream.name)
+
+    node.restart(serve)
     assert (stream.name in kept) is not is_same_stream
 
 
@@ -438,3 +443,63 @@ def test_the_meta_log_of_the_stopped_node_counts_if_the_diagnosis_has_read_none(
     with nullcontext() if is_logged else pytest.raises(NotDoneError):
         node.restart(lambda: (node.stream / "msgs/10.blk").write_bytes(blocks.block("S", 10, blocks.messages([3]))))
     assert len(node.kept) == (not is_logged)
+
+
+BUCKET = "KV_symphony_business_units"
+PURGE = b'\x04{"stream":"KV_symphony_business_units","last_seq":50,"request":{"filter":"a.>","keep":5}}'
+
+
+def without_raft_log(node):
+    """Give node2 the messages of a replicated stream, but not its Raft log. Return its directory and its group."""
+    stream = node.cluster.stream(SYMPHONY, BUCKET)
+    return node.add_stream(SYMPHONY, BUCKET), stream.state.raft_group
+
+
+def test_a_replica_with_its_raft_log_starts_as_it_is(node):
+    folder, group = without_raft_log(node)
+    (node.raft / group).mkdir()
+    node.restart()
+    assert content_of(folder) == FILES
+
+
+@with_all_tools
+def test_a_replica_without_its_raft_log_starts_without_messages_but_with_its_consumers(node):
+    folder, _ = without_raft_log(node)
+    node.restart()
+    (backup,) = node.store.parent.glob(f"without-raft-log.before-*/{SYMPHONY}/streams/{BUCKET}")
+    assert sorted(content_of(backup)) == ["msgs/10.blk", "msgs/9.blk"]
+    assert content_of(folder) | content_of(backup) == FILES
+    assert not (folder / "msgs").exists()
+
+
+@with_all_tools
+@pytest.mark.parametrize(
+    ("log", "is_confirmed", "starts"),
+    [
+        ({"msgs/1.blk": b"messages"}, False, True),
+        ({"msgs/1.blk": PURGE}, False, False),
+        ({"msgs/1.blk": PURGE}, True, True),
+        ({"msgs/1.blk": b"encrypted", "meta.key": b"key"}, False, False),
+        (None, False, False),
+    ],
+    ids=["no purge", "purge", "confirmed", "encrypted", "unread"],
+)
+def test_a_replica_that_no_quorum_can_replace_starts_only_without_a_purge_to_repeat(node, log, is_confirmed, starts):
+    folder, group = without_raft_log(node)
+    shells = []
+    for name in ("node1", "node3") if log else ():
+        root = node.root / name
+        for path, content in log.items():
+            file = root / "jetstream/SYSTEM/_js_" / group / path
+            file.parent.mkdir(parents=True, exist_ok=True)
+            file.write_bytes(content)
+        store = Seen(replace(node.cluster.node(name).store.get(), path=str(root / "jetstream")), "")
+        node.cluster = changed(node.cluster, name, directory=str(root), store=store)
+        shells.append(NodeShell(name, NodeDirectory(root), node.shell.environment, "true"))
+    node.cluster = without(node.cluster, "node3")
+    node.session = node.new_session()
+    node.session.shells = {shell.name: shell for shell in shells}
+    node.session.options = replace(node.session.options, confirmed=frozenset({"node2"} if is_confirmed else ()))
+    with nullcontext() if starts else pytest.raises(GateRefused, match=r"lacks the Raft log.*--yes-destructive node2"):
+        node.restart()
+    assert (node.actions, content_of(folder)) == (["stop", "start"] if starts else [], FILES)
