@@ -64,7 +64,7 @@ def replica_diverged(cluster: Cluster) -> Iterator[Finding | Gap]:
     the stores of all nodes. That shows only a longer copy with an older last message, while nothing is written.
 
     What else it could be: a replica that is catching up is not reported: see JS003. A copy with more messages can also
-    have missed a deletion. Those messages then come back with the repair. Before NATS 2.10.28 and 2.11.2, a killed
+    have missed a deletion, so you decide if it is not in the majority. Before NATS 2.10.28 and 2.11.2, a killed
     server can bring purged messages back. If only servers that started later have the first messages there, the finding
     can name their copies. In an interest or work queue stream, the finding names the copies that keep acknowledged
     messages, and otherwise the minority. There a restarted server can keep acknowledged messages for 5 minutes, which
@@ -91,6 +91,8 @@ def replica_diverged(cluster: Cluster) -> Iterator[Finding | Gap]:
         stored_on_node = _diverged_on(node, stored_divergences)
         if reported_on_node:
             remedies = rebuild(cluster, copies, node, reported_on_node)
+            if any(divergence.may_revive for divergence in reported_on_node):
+                remedies = tuple(replace(remedy, is_choice=True) for remedy in remedies)
             yield _finding(node, reported_on_node, "JSZ", remedies)
         elif stored_on_node:
             is_only_diverged_node = len(stored_on_node) == len(stored_divergences)
@@ -180,7 +182,9 @@ def _finding(node: Node, divergences: list[ReplicaChoice], where: str, remedies:
         decision = f"Decide which copy of {listing(contested)} stays. Each can have messages that the other lacks"
     else:
         title = f"{streams} {verb(count, 'lacks', 'lack')} messages on {node.name}"
-        decision = ""
+        removed = dict.fromkeys(divergence.stream.name for divergence in divergences if divergence.may_revive)
+        question = f"Decide whether these messages of {listing(removed)} were removed on purpose"
+        decision = f"{question}. The repair brings them back" if removed else ""
     return node_finding(
         title=title,
         detail=f"Do not restart {listing(needed_nodes)}. {_explanation(node, divergences)}",

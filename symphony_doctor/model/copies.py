@@ -14,9 +14,11 @@ from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Discard
 from symphony_doctor.model.copy_comparison import ReplicaComparison, ReplicaNumbers, ReplicaRelation, is_other_history
 from symphony_doctor.model.copy_samples import ReplicaSamples, server_with
+from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.forgotten_purges import may_have_forgotten_purge
 from symphony_doctor.model.jetstream import Stream, StreamState
-from symphony_doctor.model.lookup import by_key, reported_consumers
+from symphony_doctor.model.lookup import by_key, node_of, reported_consumers
+from symphony_doctor.model.server_versions import UNPROPOSED_REMOVALS
 
 _MAX_ACK_CLEANUP_SECONDS: Final = 2 * timing.INTEREST_CLEANUP
 """Seconds after its start within which a server removes acknowledged messages."""
@@ -31,7 +33,8 @@ class ReplicaChoice(Struct, frozen=True):
     ``kept`` are the replicas to keep, and ``odd`` the diverged ones. ``leader`` is the node that leads the stream.
     Usually the kept replicas have all messages of the diverged ones. With ``is_contested`` no replica is known to
     have them all, and ``kept`` are only the most likely choice: a person decides. With ``has_purged``, the further
-    messages of the diverged replicas are probably purged ones, which a server has brought back.
+    messages of the diverged replicas are probably purged ones, which a server has brought back. With
+    ``may_revive``, the kept replicas may have missed the removal of their further messages: a person decides too.
     """
 
     stream: Stream
@@ -40,6 +43,7 @@ class ReplicaChoice(Struct, frozen=True):
     leader: str
     is_contested: bool
     has_purged: bool = False
+    may_revive: bool = False
 
     @property
     def is_leader_kept(self) -> bool:
@@ -174,7 +178,7 @@ class ClusterReplicas:
             return _ReplacementEffect(ReplicaConflict(stream, node, discarded, kept=None), may_gain=True)
         if discarded is None or replacement is None:
             return _ReplacementEffect(is_known=False)
-        may_lose_messages = comparison.may_have_extra_messages(discarded, replacement)
+        may_lose_messages = self._may_lose_messages(stream, comparison, discarded, replacement)
         conflict = ReplicaConflict(stream, node, discarded, replacement) if may_lose_messages else None
         is_outdated = self._has_outdated_messages(stream, comparison, discarded, replacement)
         lacks_messages = comparison.has_extra_messages(replacement, discarded)
@@ -283,10 +287,56 @@ class ClusterReplicas:
         if not diverged or not best:
             return None
         # if a diverged replica may have messages that the kept replicas lack, a person must decide which ones to keep
-        is_contested = any(comparison.may_have_extra_messages(replica, best[0]) for replica in diverged)
+        is_contested = any(self._may_lose_messages(stream, comparison, replica, best[0]) for replica in diverged)
         # true if the only reason to discard the diverged replicas is that they may have brought purged messages back
         has_purged = all(replica not in candidates for replica in diverged)
-        return ReplicaChoice(stream, tuple(best), diverged, leader, is_contested, has_purged)
+        may_revive = self._may_have_missed_removal(comparison, best, diverged)
+        return ReplicaChoice(stream, tuple(best), diverged, leader, is_contested, has_purged, may_revive)
+
+    def _may_lose_messages(
+        self, stream: Stream, comparison: ReplicaComparison, discarded: ReplicaNumbers, kept: ReplicaNumbers
+    ) -> bool:
+        """Tell whether a ``discarded`` replica may have messages that the ``kept`` one lacks.
+
+        A current one that ends earlier may have other messages under the same sequences, as when the other nodes were
+        restored from a backup and went on. Only a comparison of the content rules that out.
+        """
+        if comparison.may_have_extra_messages(discarded, kept):
+            return True
+        ends_earlier = discarded.is_current and not discarded.is_empty and discarded.last < kept.last
+        is_stuck = ends_earlier and comparison.is_behind_for_long(discarded, kept)
+        if not stream.config.is_file or not is_stuck or not comparison.differs(discarded, kept):
+            return False
+        verified = node_of(self._cluster, discarded.node).stored_copies
+        if not isinstance(verified, Seen):
+            return True
+        for copy in verified.value.copies:
+            if (copy.account, copy.stream) == (stream.account, stream.name):
+                return copy.is_contested or copy.unverified is not None or not copy.compared
+        return True
+
+    def _may_have_missed_removal(
+        self, comparison: ReplicaComparison, kept: Sequence[ReplicaNumbers], diverged: Sequence[ReplicaNumbers]
+    ) -> bool:
+        """Tell whether the further messages of the ``kept`` replicas may be deleted, purged or acknowledged ones.
+
+        A server misses a removal only at a stop, and a majority does not. But each server of NATS 2.10 keeps what was
+        acknowledged while it was down.
+        """
+        if any(0 < self._started_at(replica) <= replica.first_at for replica in kept):
+            return False
+        # a replica with a shortfall lacks messages that a consumer waits for, which proves a loss
+        emptier = [replica for replica in diverged if replica.removed > kept[0].removed and not replica.shortfall]
+        if len(emptier) >= len(kept):
+            return True
+        if not emptier or not comparison.removals.acks_remove_messages:
+            return False
+        running_since = min(map(self._started_at, emptier))
+        servers = (server_with(self._cluster, replica) for replica in kept)
+        return all(
+            server is not None and server.version in UNPROPOSED_REMOVALS and server.started_at > running_since
+            for server in servers
+        )
 
     def _without_pending_ack_cleanup(
         self, replicas: Sequence[ReplicaNumbers], comparison: ReplicaComparison

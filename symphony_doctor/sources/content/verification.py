@@ -13,13 +13,16 @@ from collections import Counter
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
+from itertools import chain
+from operator import attrgetter
 from typing import Final, TypeAlias
 
 from msgspec.structs import replace
 
+from symphony_doctor.model import timing
 from symphony_doctor.model.evidence import NOT_ASKED, Evidence, Missing, Reason, Seen
 from symphony_doctor.model.jetstream import StreamConfig, StreamDirectory, StreamState
-from symphony_doctor.model.lookup import ends_abruptly, items_of, streams_with_rebuilt_index
+from symphony_doctor.model.lookup import by_key, ends_abruptly, items_of, streams_with_rebuilt_index
 from symphony_doctor.model.policy import SYSTEM_BUCKETS
 from symphony_doctor.model.stored_copy import Affected, BlockDamage, StoredCopies, StoredCopy, is_named
 from symphony_doctor.sources.content.block_files import BlockFiles, Listing, LocalBlocks, RemoteBlocks
@@ -43,9 +46,9 @@ _MAX_REINDEXED: Final = 50
 _MAX_BYTES_WITH_MISSING_BLOCK: Final = 256 * 1024 * 1024
 """The limit of a diagnosis if such a stream lacks a block on one node. The hosts hash the equal blocks."""
 
-_MAX_STREAMS_AFTER_CRASH: Final = 200
-_MAX_BYTES_AFTER_CRASH: Final = 32 * 1024 * 1024
-"""The streams of crashed servers that a diagnosis lists, and the bytes of all their replicas that it verifies."""
+_MAX_SUSPECT_STREAMS: Final = 200
+_MAX_SUSPECT_BYTES: Final = 32 * 1024 * 1024
+"""The suspect streams that a diagnosis lists, and the bytes of all their replicas that it verifies."""
 
 _MAX_BYTES_WITH_DIGEST: Final = 64 * 1024
 """Bytes of a block up to which a remote listing includes its digest. `--rate` does not limit these reads."""
@@ -74,7 +77,8 @@ async def with_stored_copies(
     """Verify the message blocks of the chosen streams, and return each node with the results for its replicas.
 
     `verify` chooses streams by name. A diagnosis chooses the system buckets, streams whose index a server has
-    rebuilt, and those of a server that has crashed. What cannot be read is missing with its reason; nothing raises.
+    rebuilt, those of a server that has crashed, and those with a replica that ends early. What cannot be read is
+    missing with its reason; nothing raises.
     """
     if not request.read_data or not nodes:
         return list(nodes)
@@ -164,9 +168,9 @@ class _StoreVerifier:
         self._results: dict[str, dict[_Key, StoredCopy | None]] = {node.directory: {} for node in nodes}
         attempts = [answer for answer in seen if isinstance(answer, ServerAnswers)]
         answers = [answer for answer in attempts if answer.server_name]
-        self._of_crashed_servers = _streams_of_crashed_servers(nodes, attempts)
-        # the streams of crashed servers are read whatever their size, as long as the spare bytes last
-        self._spare_bytes = _MAX_BYTES_AFTER_CRASH
+        self._suspect = _streams_of_crashed_servers(nodes, attempts) | _streams_with_short_replica(answers)
+        # these streams are read whatever their size, as long as the spare bytes last
+        self._spare_bytes = _MAX_SUSPECT_BYTES
         self._without_limit: set[_Key] = set()
         self._reindexed = _reindexed_streams(nodes, answers)
         self._schedule_replicas(nodes, answers, stores)
@@ -201,7 +205,7 @@ class _StoreVerifier:
         if self._verification is not None:
             return is_named(stream, self._verification.names)
         key = (account, stream)
-        return stream in SYSTEM_BUCKETS or key in self._reindexed or key in self._of_crashed_servers
+        return stream in SYSTEM_BUCKETS or key in self._reindexed or key in self._suspect
 
     def _add(
         self,
@@ -253,7 +257,7 @@ class _StoreVerifier:
             return Missing.of(Reason.ENCRYPTED)
         if directory.config is None or directory.config.name != directory.name:
             return Missing.of(Reason.NOT_READ, directory.path(store), "has no readable meta.inf of this stream")
-        has_limit = self._verification is None and (directory.account, directory.name) not in self._of_crashed_servers
+        has_limit = self._verification is None and (directory.account, directory.name) not in self._suspect
         if has_limit and state is not None and state.stored_bytes > _MAX_BYTES_IN_DIAGNOSIS:
             return _too_large(directory.name)
         return directory.config
@@ -280,7 +284,7 @@ class _StoreVerifier:
                 stream_sizes[key] = sum(_total_bytes(listings[replica.place, key]) for replica in replicas)
             # small streams first: they get the checksums that a diagnosis has time for
             for key in sorted(stream_sizes, key=stream_sizes.__getitem__):
-                if key in self._of_crashed_servers and stream_sizes[key] <= self._spare_bytes:
+                if key in self._suspect and stream_sizes[key] <= self._spare_bytes:
                     self._spare_bytes -= stream_sizes[key]
                     self._without_limit.add(key)
                 for group in _comparable_groups(self._replicas_by_stream[key]):
@@ -489,6 +493,19 @@ def _persistent_faults(
     }
 
 
+def _streams_with_short_replica(answers: Iterable[ServerAnswers]) -> frozenset[_Key]:
+    """Return the streams with a replica whose last message is old, and is not the last one of the others."""
+    reports = (answer.jetstream.value for answer in answers if isinstance(answer.jetstream, Seen))
+    states = chain.from_iterable(report.streams for report in reports)
+    keys = []
+    for key, replicas in by_key(((state.account, state.config.name), state) for state in states).items():
+        shortest = min(replicas, key=attrgetter("last_sequence"))
+        is_short = shortest.messages and any(state.last_sequence > shortest.last_sequence for state in replicas)
+        if is_short and shortest.last_at < time.time() - timing.CLOCK_TOLERANCE:
+            keys.append(key)
+    return frozenset(keys[:_MAX_SUSPECT_STREAMS])
+
+
 def _streams_of_crashed_servers(nodes: Iterable[NodeFiles], attempts: Iterable[ServerAnswers]) -> frozenset[_Key]:
     """Return the first streams on the nodes that refuse connections, and whose logs end abruptly.
 
@@ -506,7 +523,7 @@ def _streams_of_crashed_servers(nodes: Iterable[NodeFiles], attempts: Iterable[S
             keys += ((directory.account, directory.name) for directory in items_of(node.stream_directories))
             loading.update(*(log.loading for log in items_of(node.log)))
     keys.sort(key=lambda key: " > ".join(key) not in loading)
-    return frozenset(keys[:_MAX_STREAMS_AFTER_CRASH])
+    return frozenset(keys[:_MAX_SUSPECT_STREAMS])
 
 
 def _reindexed_streams(nodes: Iterable[NodeFiles], answers: Iterable[ServerAnswers]) -> frozenset[_Key]:

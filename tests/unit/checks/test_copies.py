@@ -26,10 +26,11 @@ from symphony_doctor.diagnosis.engine.diagnose import diagnose
 from symphony_doctor.diagnosis.engine.explain import explain
 from symphony_doctor.diagnosis.engine.safeguard import safeguard
 from symphony_doctor.model.cluster import ONE_SAMPLE
-from symphony_doctor.model.evidence import EvidenceState, Missing
+from symphony_doctor.model.evidence import EvidenceState, Missing, Reason
 from symphony_doctor.model.jetstream import Consumer, StreamState
 from symphony_doctor.model.plan import Permit, PlannedRestart
 from symphony_doctor.model.server import Health
+from symphony_doctor.model.stored_copy import StoredCopies, StoredCopy
 from symphony_doctor.safety.stopping import stopping
 from symphony_doctor.testing import NOW, SYMPHONY, changed, healthy, installed_checks, judge, rebuilt
 from symphony_doctor.workflows.fix.progress import RepairProgress
@@ -191,10 +192,20 @@ def test_js016_fault_a_killed_server_has_purged_messages_again(killed: str, vers
     ],
 )
 def test_js016_near_miss_no_forgotten_purge_explains_the_further_messages(copies, started_last, version, lacking):
-    """The copy with more messages stays, without a decision."""
+    """The copy with more messages stays. If it is the only one, it can have missed a deletion, so a person decides."""
     findings = found("JS016", restarted(with_numbers({FIRST: copies}), started_last, version))
     assert {each.nodes[0] for each in findings} == lacking
-    assert not any(each.decision for each in findings)
+    is_minority = len(lacking) == 2
+    assert {"removed on purpose" in each.decision for each in findings} == {is_minority}
+    assert {each.remedies[0].is_choice for each in findings} == {is_minority}
+
+
+@pytest.mark.parametrize(("version", "is_decision"), [("2.10.29", True), ("2.11.11", False)])
+def test_two_restarted_servers_of_nats_2_10_may_keep_acknowledged_jobs(version, is_decision):
+    copies = (SHORT, WHOLE, WHOLE)
+    cluster = restarted(written(copies, copies, retention='"workqueue"'), "node1", version, ago=5000)
+    cluster = restarted(restarted(cluster, "node2", version, ago=900), "node3", version, ago=800)
+    assert ("removed on purpose" in only("JS016", cluster).decision) is is_decision
 
 
 def started_around_the_first_message(copies: tuple[Numbers, ...], *starts: tuple[str, float]) -> Cluster:
@@ -643,10 +654,26 @@ def test_no_remedy_replaces_a_whole_copy_by_a_short_one(how: str) -> None:
 
 
 @pytest.mark.parametrize("how", STEPS)
-@pytest.mark.parametrize("other", [WHOLE, SHORT, (100, 1, 100), (0, 0, 0)])
+@pytest.mark.parametrize("other", [WHOLE, SHORT, (0, 0, 0)])
 def test_a_copy_without_messages_of_its_own_may_be_given_up(how: str, other: Numbers) -> None:
     remedy = guarded(with_numbers({FIRST: (WHOLE, other, WHOLE)}), STEPS[how], "stream.set-replicas")
     assert (remedy.title, remedy.risk, remedy.action) == ("Do it", Risk.SAFE, "stream.set-replicas")
+
+
+@pytest.mark.parametrize("how", STEPS)
+@pytest.mark.parametrize(
+    ("verified", "risk"),
+    [
+        pytest.param({"compared": 2}, Risk.SAFE, id="the same messages"),
+        pytest.param({"compared": 2, "is_contested": True}, Risk.DESTRUCTIVE, id="other messages"),
+        pytest.param({"unverified": Missing.of(Reason.ENCRYPTED)}, Risk.DESTRUCTIVE, id="encrypted"),
+        pytest.param({}, Risk.DESTRUCTIVE, id="no other store was read"),
+    ],
+)
+def test_a_copy_that_ends_early_is_given_up_only_after_its_content_was_compared(how: str, verified, risk) -> None:
+    cluster = with_numbers({FIRST: (WHOLE, (100, 1, 100), WHOLE)})
+    copies = Seen(StoredCopies((StoredCopy(SYMPHONY, FIRST, **verified),)), "store")
+    assert guarded(changed(cluster, "node2", stored_copies=copies), STEPS[how], "stream.set-replicas").risk is risk
 
 
 @pytest.mark.parametrize("how", STEPS)

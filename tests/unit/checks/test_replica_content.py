@@ -9,7 +9,8 @@ from symphony_doctor.api import Cluster, Operation, Prediction, Seen
 from symphony_doctor.model.cluster import ONE_SAMPLE
 from symphony_doctor.model.jetstream import StreamState
 from symphony_doctor.model.steps import MoveAside
-from symphony_doctor.testing import NOW, healthy, judge
+from symphony_doctor.model.stored_copy import StoredCopies, StoredCopy
+from symphony_doctor.testing import NOW, SYMPHONY, changed, healthy, judge
 
 from .judging import only, silent, with_streams
 
@@ -67,7 +68,11 @@ def moved_paths(cluster: Cluster, node: str = "node3") -> list[str]:
     return [step.path.rpartition("/")[2] for step in finding.remedies[0].procedure if isinstance(step, MoveAside)]
 
 
-DAMAGED = with_copies({"node1": 50, "node2": 50, "node3": 49})
+DAMAGED = changed(
+    with_copies({"node1": 50, "node2": 50, "node3": 49}),
+    "node3",
+    stored_copies=Seen(StoredCopies((StoredCopy(SYMPHONY, BUCKET, compared=2),)), "store"),
+)
 GROUP = next(stream.state.raft_group for stream in DAMAGED.streams if stream.name == BUCKET)
 
 
