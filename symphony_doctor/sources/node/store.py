@@ -124,7 +124,8 @@ def _is_missing_in_fstab(mount: str, fstab_mounts: set[str]) -> bool:
 def unused_store(path: str, files: FileSystem) -> UnusedStore | None:
     """Return the streams in a store that no nats.config names; ``None`` where there are none.
 
-    The last message is read only for an evenly spaced sample. The other streams have the sequence -1.
+    The last message is read for each stream with one replica, which no other node has, and for an evenly spaced sample.
+    The other streams have the sequence -1.
     """
     streams: list[tuple[str, str]] = []
     for account in items_of(files.list_directory(path, MAX_ENTRIES)):
@@ -137,7 +138,10 @@ def unused_store(path: str, files: FileSystem) -> UnusedStore | None:
     sample = set(streams[::step][:MAX_SAMPLED_STREAMS])
     positions = []
     for account, name in streams:
-        last = last_record(f"{path}/{account}/streams/{name}/msgs", files) if (account, name) in sample else None
+        folder = f"{path}/{account}/streams/{name}"
+        config = files.read_file(f"{folder}/meta.inf", META_LIMIT)
+        is_only_copy = isinstance(config, Seen) and b'"num_replicas":1' in config.value
+        last = last_record(f"{folder}/msgs", files) if is_only_copy or (account, name) in sample else None
         positions.append(Position(account, name, last.sequence, last.at) if last else Position(account, name, -1, 0.0))
     return UnusedStore(path, tuple(positions))
 
