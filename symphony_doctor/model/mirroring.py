@@ -26,7 +26,7 @@ from symphony_doctor.model.retention import (
 )
 
 _MAX_STOP_SECONDS: Final = 3600.0
-"""Seconds for which a node is expected to be down at most."""
+"""Seconds within which the expiry of a message of the origin counts as imminent."""
 
 _MAX_RESPONSE_GAP_SECONDS: Final = 60.0
 """Seconds by which the responses of two servers can be apart."""
@@ -78,6 +78,12 @@ class Origins:
             return Refill.UNKNOWN  # the possible origins disagree
         return self._refill_without_origin(mirror)
 
+    def may_pause(self, mirror: Stream) -> bool:
+        """Tell whether no limit of its origin can drop a message that a mirror would keep, however long it pauses."""
+        if is_system_view(mirror.config.mirror or "", mirror.config.storage):
+            return True
+        return not any(_lower_limits(origin.config, mirror.config) for origin in self.of(mirror))
+
     def _refill_without_origin(self, mirror: Stream) -> Refill:
         """Return how much of a mirror could be restored, although the doctor has found no stream that it mirrors."""
         if mirror.state is None:
@@ -118,20 +124,25 @@ def _drops_sooner(origin: StreamState, mirror: StreamConfig, now: float) -> bool
     """Tell whether the origin may soon drop messages that its mirror keeps.
 
     It does so if it removes acknowledged messages, or if it is near a limit that is lower than that of the mirror. Near
-    means half full, or old enough to expire while a node is stopped.
+    means half full, or old enough to expire within an hour.
     """
     config = origin.config
     if removes_acknowledged(config):
         return True
-    drops_when_full = not refuses_when_full(config)
     oldest_message_at = origin.first_at if origin.messages else now
     is_near = {
-        "max_msgs": drops_when_full and 2 * origin.messages >= limit(config, "max_msgs"),
-        "max_bytes": drops_when_full and 2 * origin.stored_bytes >= limit(config, "max_bytes"),
+        "max_msgs": 2 * origin.messages >= limit(config, "max_msgs"),
+        "max_bytes": 2 * origin.stored_bytes >= limit(config, "max_bytes"),
         "max_age": now + _MAX_STOP_SECONDS - oldest_message_at >= max_age(config),
         "max_msgs_per_subject": True,  # the state has no numbers for single subjects
     }
-    return any(is_near[key] and limit(config, key) < limit(mirror, key) for key in LIMITS)
+    return any(is_near[key] for key in _lower_limits(config, mirror))
+
+
+def _lower_limits(origin: StreamConfig, mirror: StreamConfig) -> list[str]:
+    """Return the limits at which an origin drops messages that its mirror keeps."""
+    refusing = ("max_msgs", "max_bytes") if refuses_when_full(origin) else ()
+    return [key for key in LIMITS if key not in refusing and limit(origin, key) < limit(mirror, key)]
 
 
 def _origin_lacks_messages(mirror: StreamState, origin: StreamState, now: float) -> bool:
