@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from itertools import chain
 
 from msgspec.structs import replace
 from symphony_doctor.api import (
@@ -41,6 +42,7 @@ from symphony_doctor.internal_api import (
     gaps_of,
     held_by,
     is_unformed,
+    items_of,
     meta_leader,
     node_finding,
     node_of,
@@ -145,7 +147,16 @@ def standalone_streams(cluster: Cluster) -> Iterator[Finding | Gap]:
             f"Do not start or restart {listing(names)} yet.",
             remedies=(find_out(cluster, nodes_to_read, "whether the streams are at risk"),),
         )
+    elif not _has_read_jwt(cluster, {key.account for key in streams}):
+        # only their JWTs tell these streams from those of a replaced identity, which need another repair
+        title = f"Make the account JWTs of {listing(names)} readable, which show whether the identity was replaced"
+        finding = replace(finding, remedies=(Remedy(title, ()),))
     yield finding
+
+
+def _has_read_jwt(cluster: Cluster, accounts: set[str]) -> bool:
+    files = chain.from_iterable(items_of(node.account_files) for node in cluster.nodes)
+    return any(map(cluster.account, accounts)) or any(file.account in accounts and not file.is_unread for file in files)
 
 
 def _deletion_warning(cluster: Cluster, names: tuple[str, ...], streams: tuple[StreamKey, ...]) -> str:

@@ -147,6 +147,16 @@ def test_dl001_near_miss_streams_of_an_account_that_no_node_knows(tree: Tree) ->
     assert all(line.startswith("sudo mv -T ") for line in remove.lines if not line.startswith("#"))
 
 
+def test_dl001_offers_no_repair_while_no_jwt_shows_the_identity_of_the_streams(tree: Tree) -> None:
+    lose_meta_group(tree, *NODES)
+    for name in NODES:
+        for file in (tree.directory(name) / "accounts").iterdir():
+            file.unlink()
+    (remedy,) = only("DL001", replace(tree.cluster(), accounts=())).remedies
+    assert (remedy.action, remedy.lines) == (None, ())
+    assert "account JWTs" in remedy.title
+
+
 def test_dl001_fault_the_meta_group_was_deleted_everywhere(tree: Tree) -> None:
     """One finding for all nodes; one server alone loads no replicated stream, so only the doctor can restore them."""
     lose_meta_group(tree, *NODES)
