@@ -76,6 +76,7 @@ from symphony_doctor.model.pod_failures import fails_to_run, pods_of, ran_out_of
 from symphony_doctor.model.restore_points import SECOND_COPIES, UNFINISHED_COPY
 from symphony_doctor.model.server import ClientLoad
 from symphony_doctor.model.shared_host import are_units_of_one_host, last_ports, store_sharers
+from symphony_doctor.model.start_faults import StartFault, StartFaultKind
 from symphony_doctor.model.stateful_sets import (
     misnamed_routes,
     namespace_of,
@@ -140,7 +141,7 @@ from symphony_doctor.safety.node_store import (
 from symphony_doctor.safety.only_copies import DataPlacement, OnlyCopy, lost_with
 from symphony_doctor.safety.prediction import PossibleLoss
 from symphony_doctor.safety.removal import MIN_FAULT_TOLERANT
-from symphony_doctor.safety.rollouts import with_rollout_costs
+from symphony_doctor.safety.rollouts import on_delete_command, with_rollout_costs
 from symphony_doctor.safety.scaled_down import DroppedPod, dropped_pods, kubectl_scale_arguments, replicas_with
 from symphony_doctor.safety.scaling import is_single_by_rule
 from symphony_doctor.safety.second_copies import second_copies
@@ -191,6 +192,7 @@ def node_finding(
     former_subjects: tuple[Subject, ...] = (),
     from_settings: tuple[str, ...] = (),
     claims: tuple[Claim, ...] = (),
+    start_faults: Iterable[StartFault] = (),
 ) -> Finding:
     """Return a ``Finding`` with defaults for the usual case, in which it is about a node.
 
@@ -218,6 +220,7 @@ def node_finding(
         former_subjects,
         from_settings=from_settings,
         claims=claims,
+        start_faults=tuple(start_faults),
     )
 
 
@@ -228,6 +231,11 @@ cluster_finding = partial(node_finding, nodes=())
 def one_sample(reason: str) -> Callable[[Check], Check]:
     """Exempt a check of live state from the confirmation by a second sample. Write it above ``@check``."""
     return lambda check: replace(check, why_one_sample=reason)
+
+
+def judges_start(check: Check) -> Check:
+    """Run a check before each stop, for the ``start_faults`` of its findings. Write it above ``@check``."""
+    return replace(check, judges_start=True)
 
 
 def about_members(check: Check) -> Check:
@@ -278,6 +286,8 @@ __all__ = [
     "Rollout",
     "ScaleStream",
     "Share",
+    "StartFault",
+    "StartFaultKind",
     "StatefulSet",
     "StoreDamage",
     "StoreDamages",
@@ -340,6 +350,7 @@ __all__ = [
     "is_unusable",
     "is_written_since_start",
     "items_of",
+    "judges_start",
     "keeping_settings",
     "kubectl_scale_arguments",
     "lacks_jetstream",
@@ -363,6 +374,7 @@ __all__ = [
     "node_finding",
     "node_of",
     "object_with_config",
+    "on_delete_command",
     "one_sample",
     "origin_of",
     "overlap",

@@ -24,13 +24,21 @@ from symphony_doctor.api import (
     former_system_account,
     replicas_wanted,
 )
-from symphony_doctor.internal_api import items_of, node_finding, refused_system_account, require
+from symphony_doctor.internal_api import (
+    StartFault,
+    items_of,
+    judges_start,
+    node_finding,
+    refused_system_account,
+    require,
+)
 
 from ..common.causes import DIVIDED, of_same_account, on_same_node
 from ..common.wording import account_text, listing
 from ..remedies.commands import option, reissue
 
 
+@judges_start
 @check(
     "AC004",
     name="account-no-jetstream",
@@ -159,6 +167,7 @@ def _system_account_with_jetstream(cluster: Cluster) -> Iterator[Finding]:
             for node, account in accounts_by_node.items()
         ),
         remedies=remedy,
+        start_faults=(StartFault(name, "the system account has JetStream limits") for name in accounts_by_node),
     )
     # it is the cause of the findings on nodes that are down or keep restarting
     yield replace(finding, explains=("QU001", "QU002", "QU004", "SV008"))

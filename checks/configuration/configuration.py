@@ -46,6 +46,7 @@ from symphony_doctor.api import (
 )
 from symphony_doctor.internal_api import (
     ObjectKey,
+    StartFault,
     describe_keys,
     effective,
     gaps_in,
@@ -53,6 +54,7 @@ from symphony_doctor.internal_api import (
     is_unusable,
     is_written_since_start,
     items_of,
+    judges_start,
     nats_models,
     node_finding,
     node_of,
@@ -66,7 +68,7 @@ from ..common.causes import DIVIDED, STORE_FAILS, of_subject_on_node, on_same_no
 from ..common.ongoing_complaints import events_of
 from ..common.settings import setting_of
 from ..common.terminating import terminating
-from ..common.unread import read_first
+from ..common.unread import find_out, read_first, unread
 from ..common.wording import listing, verb
 from ..remedies.commands import RESTART, copy_key, edit, restart, set_key
 from ..remedies.identities import ADAPT_COPY
@@ -325,6 +327,7 @@ def _encoding_remedy(node: Node, name: str, path: str, encoding: str | None) -> 
     )
 
 
+@judges_start
 @check(
     "CF002",
     name="jetstream-disabled",
@@ -346,23 +349,36 @@ def jetstream_disabled(cluster: Cluster) -> Iterator[Finding | Gap]:
     What else it could be: the server disabled JetStream itself, because its disk was full or not writable. Its log then
     contains 'will be DISABLED'.
 
-    By hand: put the jetstream block of another node into nats.config and restart.
+    By hand: put the jetstream block of another node into nats.config and restart. If JetStream is off on all nodes, let
+    the doctor read their stores first: a reload erases the meta group, and the next start deletes the streams (DL001).
 
     Verify: `nats server report jetstream` lists the node.
     """
     enabled_by_node = yield from require(cluster, lambda node: node.jetstream_enabled)
+    is_off_everywhere = not any(enabled.value for enabled in enabled_by_node.values())
+    unread_stores = unread(cluster, Kind.STORE) if is_off_everywhere else ()
     for node in cluster.nodes:
         enabled = enabled_by_node.get(node.name)
         if enabled is None or enabled.value:
             continue  # JetStream is on, or the gap is reported already
         is_on_in_file = _file_enables_jetstream(node)
         if _has_lost_jetstream_in_reload(node):
-            yield _off_after_reload_finding(node, enabled.where)
+            finding = _off_after_reload_finding(node, enabled.where)
         elif is_on_in_file and node.is_up:
-            yield _off_despite_file_finding(cluster, node, enabled.where)
+            finding = _off_despite_file_finding(cluster, node, enabled.where)
         else:
             node_to_copy_from = _first_node_with_jetstream(cluster, enabled_by_node)
-            yield _jetstream_off_finding(node, enabled.where, node_to_copy_from, is_on_in_file=is_on_in_file)
+            finding = _jetstream_off_finding(node, enabled.where, node_to_copy_from, is_on_in_file=is_on_in_file)
+        if unread_stores and not _has_stored_meta_group(cluster):
+            remedy = find_out(cluster, unread_stores, "whether a start deletes the streams")
+            reason = "JetStream is off on all nodes, and it is unknown whether a meta group still has its streams"
+            finding = replace(finding, remedies=(remedy,), start_faults=(StartFault(node.name, reason),))
+        yield finding
+
+
+def _has_stored_meta_group(cluster: Cluster) -> bool:
+    """Tell whether a store still has the meta group. A reload that turns JetStream off erases it."""
+    return any(isinstance(node.store, Seen) and isinstance(node.store.value.meta, Seen) for node in cluster.nodes)
 
 
 def _file_enables_jetstream(node: Node) -> bool:
@@ -545,6 +561,7 @@ _NEEDS_START = "not supported"
 
 
 @one_sample("only an operator changes a setting")
+@judges_start
 @check(
     "CF011",
     name="config-not-loaded",
@@ -701,6 +718,7 @@ def _lost_store_key_finding(node: str, entry: EvidenceEntry) -> Finding:
         detail="The store is encrypted. Without its key, the next start will fail.",
         evidence=entry,
         remedies=edit("nats.config", (node,), change, setting=SettingChange("jetstream.key")),
+        start_faults=(StartFault(node, "nats.config lacks the key of its encrypted store"),),
         severity=Severity.ERROR,
     )
 

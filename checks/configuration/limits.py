@@ -29,8 +29,10 @@ from symphony_doctor.api import (
     groups,
 )
 from symphony_doctor.internal_api import (
+    StartFault,
     by_key,
     effective,
+    judges_start,
     node_finding,
     node_of,
     one_sample,
@@ -46,6 +48,7 @@ from ..common.wording import differing, listing, side_by_side, size_setting
 from ..remedies.commands import copy_key, edit
 from ..remedies.directions import as_choice, changed_on_purpose, has_loaded, spread
 from ..remedies.settings import raise_limit
+from ..remedies.unloaded_edits import revert_edit
 
 _LIMITS = ("max_mem", "max_file")
 _Sizes = dict[str, Seen[int | None]]
@@ -64,6 +67,7 @@ class _Usage(NamedTuple):
 
 
 @one_sample("only an operator changes a setting")
+@judges_start
 @check(
     "CF003",
     name="jetstream-limits",
@@ -86,9 +90,10 @@ def jetstream_limits(cluster: Cluster) -> Iterator[Finding | Gap]:
     node has sufficient storage configured', specification, Replication warnings).
 
     How it is seen: max_mem and max_file in the jetstream block of every nats.config, and the stored and reserved sizes
-    that each server reports (JSZ). Without nats.config, the doctor reports a server whose limit is less than half of
-    another's. A max_file above the size of the disk is information only. So is a limit that no file sets, because
-    Symphony may set it, unless the servers' limits differ by that much.
+    that each server reports (JSZ). An edit that is not loaded yet counts too, and the doctor then restarts no such
+    node. Without nats.config, the doctor reports a server whose limit is less than half of another's. A max_file above
+    the size of the disk is information only. So is a limit that no file sets, because Symphony may set it, unless the
+    servers' limits differ by that much.
 
     What else it could be: nodes with less memory or disk than the others, limited on purpose. If the lower limit is in
     the newer file and its node works, you choose between the two values, as for CF008.
@@ -446,7 +451,31 @@ def _check_sizes_in_use(
                 findings[limit, name] = _too_small_finding(
                     cluster, name, limit, usage, size_in_file, blocks_streams=unloaded > 0
                 )
+            elif lowered := _lowered_limit_finding(node_of(cluster, name), limit, usage, size_in_file):
+                findings[limit, name] = lowered
     return findings
+
+
+def _lowered_limit_finding(node: Node, limit: str, usage: _Usage, size_in_file: Seen[int | None]) -> Finding | None:
+    """Return the finding for an edit that is not loaded yet, and that leaves too little room for the streams."""
+    key = f"jetstream.{limit}"
+    edits = [setting for setting in effective.pending_settings(node) if setting.key == key]
+    size = size_in_file.value
+    needed = max(usage.stored, usage.reserved)
+    if not edits or size is None or not 0 <= size < needed:
+        return None
+    problem = f"lower than the {'stored' if usage.stored >= usage.reserved else 'reserved'} size"
+    finding = node_finding(
+        title=f"{key} on {node.name} would be {problem}",
+        detail=f"Do not restart {node.name}. Its streams need {format_size(needed)}, but the edited nats.config "
+        f"allows only {format_size(size)}.",
+        subject=Subject("setting", f"nats.config/{key} of {node.name}"),
+        evidence=_limit_evidence(limit, {node.name: size_in_file}, f"{limit} above {format_size(needed)}"),
+        remedies=revert_edit(node, edits),
+        severity=Severity.ERROR,
+        start_faults=(StartFault(node.name, f"{key} in its nats.config is {problem}"),),
+    )
+    return replace(finding, explains=("CF011",))
 
 
 def _is_too_small(usage: _Usage) -> bool:
@@ -487,6 +516,9 @@ def _too_small_finding(
         severity=Severity.ERROR if is_stored or blocks_streams else None,
         from_settings=(key,),
     )
+    # a running server keeps the streams that it has loaded, but a start loads only those whose reservations fit
+    if size_in_file.value == usage.allowed < usage.reserved and not blocks_streams:
+        finding = replace(finding, start_faults=(StartFault(node, f"{key} is lower than the reserved size"),))
     # it is the cause of the other findings on this setting
     return replace(finding, explains=(key,))
 

@@ -30,7 +30,9 @@ from symphony_doctor.api import (
 )
 from symphony_doctor.internal_api import (
     DEFAULT_UI_PORT,
+    StartFault,
     are_units_of_one_host,
+    judges_start,
     last_ports,
     node_finding,
     node_of,
@@ -72,6 +74,7 @@ _LISTENER_KEYS = (
 )  # fmt: skip
 
 
+@judges_start
 @check(
     "CF007",
     name="port-clash",
@@ -183,6 +186,7 @@ def _used_twice_finding(node: str, first: _Port, second: _Port, free_number: int
         remedies=_move_port_remedy(
             node, second, f"set another {second.purpose} port, such as {free_number}", free_number
         ),
+        start_faults=(StartFault(node, f"its files use port {first.number} twice"),),
     )
 
 
@@ -210,6 +214,8 @@ def _clash_finding(cluster: Cluster, number: int, port_by_node: dict[str, _Port]
     nodes = tuple(sorted(port_by_node))
     purposes = sorted({port.purpose for port in port_by_node.values()})
     files = sorted({"symphony.config, as network.uiport" if purpose == "UI" else "nats.config" for purpose in purposes})
+    listening = [name for name in nodes if _listens_on(cluster, name, number)]
+    too_late = [name for name in nodes if listening and name not in listening]
     finding = node_finding(
         title=f"{listing(nodes)} use the same port {number} on one host ({listing(purposes)})",
         detail=f"It is set in {listing(files)}. Only one node can listen on it, and the one that starts later fails.",
@@ -219,10 +225,15 @@ def _clash_finding(cluster: Cluster, number: int, port_by_node: dict[str, _Port]
             for node, port in sorted(port_by_node.items())
         ),
         remedies=_end_clash_remedy(cluster, number, port_by_node, used_numbers),
+        start_faults=(StartFault(name, f"{listening[0]} listens on its port {number}") for name in too_late),
     )
     # The route ports tell which address is which node. So their clash explains the findings on a missing route
     # (RT002) and on an even number of nodes (QU003).
     return replace(finding, explains=("RT002", "QU003")) if purposes == ["route"] else finding
+
+
+def _listens_on(cluster: Cluster, name: str, number: int) -> bool:
+    return any(port == number for _, port in _sockets(cluster, name))
 
 
 def _end_clash_remedy(cluster: Cluster, number: int, port_by_node: dict[str, _Port], used_numbers: set[int]) -> Remedy:

@@ -24,9 +24,12 @@ from symphony_doctor.api import (
     check,
 )
 from symphony_doctor.internal_api import (
+    StartFault,
     UnitFault,
     UnitStart,
+    blocking_unit_fault,
     doctor_command,
+    judges_start,
     node_finding,
     owners_after_stop,
     unit_faults,
@@ -48,6 +51,7 @@ _OF_DIRECTIVE = {"WorkingDirectory": "JS014", "User": "JS037"}
 """A shared store, and data of another owner, follow only from these directives."""
 
 
+@judges_start
 @check("CF016", name="unit-wrong", severity=Severity.ERROR, needs=())
 def unit_wrong(cluster: Cluster) -> Iterator[Finding]:
     """The systemd unit of a node cannot start its server, or starts it with a wrong setting.
@@ -72,7 +76,9 @@ def unit_wrong(cluster: Cluster) -> Iterator[Finding]:
         if isinstance(node.instance, Seen) and (faults := unit_faults(cluster, node)):
             instance = node.instance.value
             start = instance.pending_start or instance.start
-            yield _wrong_unit_finding(node, start.files if start else (), faults)
+            finding = _wrong_unit_finding(node, start.files if start else (), faults)
+            reason = blocking_unit_fault(cluster, node)
+            yield replace(finding, start_faults=(StartFault(node.name, reason),)) if reason else finding
 
 
 def _wrong_unit_finding(node: Node, files: tuple[str, ...], faults: tuple[UnitFault, ...]) -> Finding:

@@ -21,8 +21,10 @@ from symphony_doctor.api import (
     check,
 )
 from symphony_doctor.internal_api import (
+    StartFault,
     gaps_of,
     is_empty,
+    judges_start,
     nats_models,
     node_finding,
     reserved_ui_port,
@@ -38,6 +40,7 @@ _CONSEQUENCE_OF_EMPTY_VALUE = {
 }
 
 
+@judges_start
 @check(
     "CF015",
     name="setting-unusable",
@@ -128,6 +131,7 @@ def _cannot_listen_finding(node: Node, file: str, setting: Setting, *, has_model
         subject=Subject("setting", f"{node.name}/{setting.key}"),
         evidence=EvidenceEntry(node.name, setting.where, "a valid host, and a port from 1024", setting.shown),
         remedies=edit(file, (node.name,), change),
+        start_faults=(StartFault(node.name, f"it cannot listen on {setting.key} {setting.shown}"),),
     )
 
 

@@ -7,7 +7,14 @@ from collections.abc import Collection, Mapping, Sequence
 
 from msgspec.structs import replace
 from symphony_doctor.api import Cluster, Inspect, Node, Probe, Remedy, Risk, Run
-from symphony_doctor.internal_api import SAME_IN_CHART, StatefulSet, doctor_command, pod_name_of, with_rollout_costs
+from symphony_doctor.internal_api import (
+    SAME_IN_CHART,
+    StatefulSet,
+    doctor_command,
+    on_delete_command,
+    pod_name_of,
+    with_rollout_costs,
+)
 
 from ..common.wording import listing
 
@@ -92,11 +99,9 @@ def _would_rollout_cost_quorum(cluster: Cluster, stateful_set: StatefulSet, runn
 
 def turn_rollout_off(stateful_set: StatefulSet) -> Remedy:
     """Return the remedy after which Kubernetes replaces no pod by itself, and each new pod has the present template."""
-    strategy = {"updateStrategy": {"type": "OnDelete", "rollingUpdate": None}}
-    patch = patch_arguments("statefulset", stateful_set.name, strategy)
     return Remedy(
         "Set updateStrategy to OnDelete, so that each new pod gets the present template",
-        (Run(("kubectl", "-n", stateful_set.namespace, *patch)),),
+        (Run(on_delete_command(stateful_set)),),
         follow_ups=(
             f"Run {doctor_command('fix', '--restart')}",
             f"Replace the other pods with {doctor_command('restart')}, and then put the former updateStrategy back",

@@ -31,7 +31,7 @@ def load_or_revert(cluster: Cluster, node: Node, *, is_refused: bool) -> tuple[R
     read_other_files = read_first(cluster, Kind.NATS_CONFIG, "whether the edit is a mistake")
     return (
         *read_other_files,
-        _revert(node, implausible),
+        revert_edit(node, implausible),
         replace(load, condition="the edit is intended", is_alternative=True),
     )
 
@@ -53,7 +53,7 @@ def _is_used_by_all_peers(cluster: Cluster, node: Node, setting: effective.Effec
     return {peer.value for peer in _setting_on_peers(cluster, node, setting.key)} == {setting.value}
 
 
-def _revert(node: Node, settings: list[effective.EffectiveSetting]) -> Remedy:
+def revert_edit(node: Node, settings: list[effective.EffectiveSetting]) -> Remedy:
     """Return the remedy that puts the values in use back into the file. It needs no restart."""
     changes: list[SettingChange | None] = [_change_to_running_value(setting) for setting in settings] or [None]
     edits = tuple(Edit(("nats.config",), change, node=node.name) for change in changes)

@@ -38,7 +38,10 @@ from symphony_doctor.api import (
     pod_of,
 )
 from symphony_doctor.internal_api import (
+    StartFault,
+    StartFaultKind,
     items_of,
+    judges_start,
     node_finding,
     one_sample,
     require,
@@ -60,6 +63,7 @@ _Routes = dict[str, Seen[tuple[ConfiguredRoute, ...]]]
 
 
 @one_sample("only an operator changes a setting")
+@judges_start
 @check(
     "RT007",
     name="route-tls",
@@ -361,7 +365,16 @@ def _expired_authorities(trusts: dict[str, RouteTrust], now: float) -> Iterator[
         problem = validity(None, authority.not_after, now, soon_days=30)
         if problem is not None:
             severity, state = problem
-            yield _authority_finding(authority, file_by_node, severity, state)
+            refused = [node for node in file_by_node if len(trusts) > 1 and not _has_valid_authority(trusts[node], now)]
+            reason = f"the CA certificate for its routes {state}"
+            faults = tuple(StartFault(node, reason, StartFaultKind.CERTIFICATE) for node in refused)
+            yield replace(_authority_finding(authority, file_by_node, severity, state), start_faults=faults)
+
+
+def _has_valid_authority(trust: RouteTrust, now: float) -> bool:
+    """Tell whether a CA file has an unexpired signer of the node's certificate. It can keep an expired one too."""
+    signers = (authority for authority in trust.accepted if trust.is_signed_by(authority))
+    return any(authority.not_after is None or authority.not_after > now for authority in signers)
 
 
 def _authority_finding(authority: Signer, file_by_node: dict[str, str], severity: Severity, state: str) -> Finding:
@@ -549,8 +562,20 @@ def _wrong_usage(cluster: Cluster, uses_tls: dict[str, Seen[bool]]) -> Iterator[
             for entry in _certificates_for_routes(node):
                 if isinstance(entry.certificate, Seen) and role in entry.certificate.value.refused_roles:
                     places.setdefault(node.name, entry)
-        if places:
-            yield _lacks_usage(tuple(sorted(places)), places, role, usage)
+        if not places:
+            continue
+        # one such node still gets its routes, which the other nodes open in the direction that works
+        unable = [node for node in encrypted if len(places) > 1 and _will_lack_role(node, role)]
+        reason = f"its route certificate lacks the key usage {usage}"
+        faults = tuple(StartFault(node.name, reason, StartFaultKind.CERTIFICATE) for node in unable)
+        yield replace(_lacks_usage(tuple(sorted(places)), places, role, usage), start_faults=faults)
+
+
+def _will_lack_role(node: Node, role: str) -> bool:
+    """Tell whether the certificate of a node's next start lacks a role. Without its file, the port shows that."""
+    entries = [entry for entry in _certificates_for_routes(node) if isinstance(entry.certificate, Seen)]
+    in_files = [entry for entry in entries if entry.file or not entry.live]
+    return any(role in entry.certificate.get().refused_roles for entry in in_files or entries)
 
 
 def _lacks_usage(nodes: tuple[str, ...], places: dict[str, PortCertificate], role: str, usage: str) -> Finding:

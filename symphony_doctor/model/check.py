@@ -87,6 +87,8 @@ class Check(Struct, frozen=True):
     traits: Traits = DEFAULT_TRAITS
     is_about_members: bool = False
     """only for built-in checks: it does not apply to a single instance, or before a cluster has formed around one"""
+    judges_start: bool = False
+    """only for built-in checks: its findings can have ``start_faults``, so it runs before every stop"""
 
     def __post_init__(self) -> None:
         """Validate every field that the engine and the reports rely on."""

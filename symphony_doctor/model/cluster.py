@@ -50,6 +50,7 @@ from symphony_doctor.model.server import (
     Server,
 )
 from symphony_doctor.model.services import ClusterInfo, Extension, Ui
+from symphony_doctor.model.start_faults import StartFault
 from symphony_doctor.model.stored_copy import StoredCopies
 
 BUNDLE_SEPARATOR: Final = "#bundle:"
@@ -378,6 +379,9 @@ class Cluster(Struct, frozen=True, metaclass=Version1Arguments):
 
     refused_logins: tuple[RefusedLogin, ...] = ()
     """the doctor's own logins that servers refused, other than for invalid credentials that it was given"""
+
+    start_faults: tuple[StartFault, ...] = ()
+    """what the findings on this snapshot state about the next starts; the engine adds it for the gate"""
 
     def node(self, name: str) -> Node | None:
         """Return the node of that name; ``None`` if there is none."""

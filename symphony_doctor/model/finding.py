@@ -12,6 +12,7 @@ from symphony_doctor.model.blocks import CommandBlock, blocks_of
 from symphony_doctor.model.claims import Claim
 from symphony_doctor.model.command import Command, lines_by_node, paste_lines, shell_line
 from symphony_doctor.model.evidence import Missing
+from symphony_doctor.model.start_faults import StartFault
 from symphony_doctor.model.steps import AnyStep
 from symphony_doctor.model.words import statements
 
@@ -249,6 +250,8 @@ class Finding(Struct, frozen=True):
     """what its title and detail state about the logins and writes of clients, and about lost or endangered data"""
     needs_cause_on_each_node: bool = False
     """its nodes can have different causes, so it stays a root cause unless other findings explain all of them"""
+    start_faults: tuple[StartFault, ...] = ()
+    """only for built-in checks that judge starts: why nodes would not start, rejoin or hold their data"""
 
 
 class Gap(Struct, frozen=True):

@@ -21,6 +21,7 @@ from symphony_doctor.model.finding import Causes
 from symphony_doctor.model.lookup import is_last_peer
 from symphony_doctor.model.quorum import absent_members, quorum_of
 from symphony_doctor.model.shared_host import have_same_store_path, store_sharers
+from symphony_doctor.model.start_faults import StartFaultKind
 from symphony_doctor.model.stateful_sets import blocks_stateful_set
 from symphony_doctor.model.words import cut_middle, first_few, join_names, plural
 from symphony_doctor.safety.dropped_settings import dropped_settings
@@ -28,7 +29,8 @@ from symphony_doctor.safety.lost_machines import running_nodes_without_routes
 from symphony_doctor.safety.only_copies import PlacedConsumer
 from symphony_doctor.safety.prediction import Danger, PredictedLoss, Prediction
 from symphony_doctor.safety.refusal import describe_risk
-from symphony_doctor.safety.separation import separated_nodes
+from symphony_doctor.safety.rollouts import rollout_refusal
+from symphony_doctor.safety.separation import runs_without_jetstream, separated_nodes
 from symphony_doctor.safety.stopping import StopEffects, StoppedStream, shared_stores, stopping
 
 _COMMON_START: Final = re.compile("^(The|Data|Unknown)\\b(?!-)")
@@ -74,6 +76,8 @@ class RefusalKind(Enum):
     """a stream or a consumer with several replicas loses its quorum until the nodes are back"""
     SINGLE_COPY = auto()
     """a stream or a consumer with one replica is unavailable until its node is back"""
+    ROLLOUT = auto()
+    """Kubernetes would go on to restart other pods, which can lose their data in memory"""
     UNKNOWN = auto()
 
 
@@ -82,7 +86,7 @@ OTHER_IDENTITY: Final[Causes] = frozenset((code, "") for code in ("ID001", "ID00
 
 _CHECKS: Final = {
     RefusalKind.NEXT_START: ("DL001", "DL002", "DL003", "DL004", "DL005", "DL007", "DL008", "ID008", "CF014", "JS038"),
-    RefusalKind.CONFIGURATION: ("CF001", "CF006", "CF007", "CF015", "CF016", "ID005", "JS014", "JS037"),
+    RefusalKind.CONFIGURATION: ("CF001", "CF006", "CF015", "ID005", "JS014", "JS037"),
     RefusalKind.EDIT: ("CF001", "CF014", "CF019"),
     RefusalKind.CERTIFICATE: ("RT007", "SV003", "SV016"),
 }
@@ -105,6 +109,12 @@ class GateRefusal(Struct, frozen=True):
     advice: str = ""
     danger: Danger | None = None
     """why the start after this stop would do harm"""
+    code: str = ""
+    """the check whose finding has declared this reason"""
+
+    def causes(self, node: str) -> Causes:
+        """Return the findings that can report this reason not to stop or start a node."""
+        return frozenset({(self.code, node)}) if self.code else causes_of(self.ground, node)
 
     @property
     def sentence(self) -> str:
@@ -207,7 +217,9 @@ class Gate:
     @cached_property
     def _non_voting_nodes(self) -> frozenset[str]:
         """The names of the nodes that are up, but take no part in the meta group."""
-        return absent_members(self.cluster) | running_nodes_without_routes(self.cluster) | self._separated_nodes
+        without_jetstream = {node.name for node in self.cluster.nodes if node.is_up and runs_without_jetstream(node)}
+        absent = absent_members(self.cluster) | without_jetstream
+        return absent | running_nodes_without_routes(self.cluster) | self._separated_nodes
 
     @cached_property
     def _separated_nodes(self) -> frozenset[str]:
@@ -248,8 +260,9 @@ class Gate:
         ``ok-to-stop``, lost availability is ignored if no other node relies on these, as when they hang.
         """
         nodes = tuple(names)
+        rollout_refusals = () if operation is Operation.STOP else tuple(self._refusals_of_rollout(nodes))
         if operation is Operation.START:
-            return tuple(self._refusals_of_start(nodes))
+            return (*self._refusals_of_start(nodes), *rollout_refusals)
         effects = self.stopping(nodes)
         if operation is Operation.STOP:
             # A stop keeps the pod, unlike a restart. So it does not matter whether the StatefulSet could recreate it.
@@ -258,8 +271,8 @@ class Gate:
         edit_refusals = tuple(self._refusals_of_edits(nodes))
         # false for a single server, and if all these nodes are out of service already
         if self.serves(nodes):
-            return (*refusals_of_stop(effects), *edit_refusals)
-        return (*self._refusals_of_persistent_harm(nodes, effects), *edit_refusals)
+            return (*refusals_of_stop(effects), *edit_refusals, *rollout_refusals)
+        return (*self._refusals_of_persistent_harm(nodes, effects), *edit_refusals, *rollout_refusals)
 
     def _refusals_of_persistent_harm(self, nodes: tuple[str, ...], effects: StopEffects) -> tuple[GateRefusal, ...]:
         """Return the reasons not to stop nodes on which no other node relies, given the ``effects`` of that stop.
@@ -292,6 +305,11 @@ class Gate:
                 keys = join_names(setting.key for setting in dropped)
                 text = f"The files of {node.name} were edited, and it could start without its present {keys}"
                 yield GateRefusal(RefusalKind.EDIT, text, advice=repair_advice())
+
+    def _refusals_of_rollout(self, nodes: tuple[str, ...]) -> Iterator[GateRefusal]:
+        if refusal := rollout_refusal(self.cluster, nodes):
+            reason, advice = refusal
+            yield GateRefusal(RefusalKind.ROLLOUT, reason, advice=advice)
 
     def _refusals_of_last_peer(self, nodes: tuple[str, ...]) -> Iterator[GateRefusal]:
         """Yield a refusal to stop the last peer of a cluster: after a start, a clustered server waits for a route."""
@@ -396,9 +414,10 @@ def _refusals_of_return(effects: StopEffects) -> Iterator[GateRefusal]:
     for node in effects.unstartable:
         text = f"{node} could not start again with its present configuration"
         yield GateRefusal(RefusalKind.CONFIGURATION, text, advice=repair_advice())
-    for unit_fault in effects.wrong_units:
-        text = f"The node would not come back, because {unit_fault}"
-        yield GateRefusal(RefusalKind.CONFIGURATION, text, advice="Correct the unit first")
+    for fault in effects.start_faults:
+        ground = RefusalKind.CERTIFICATE if fault.kind is StartFaultKind.CERTIFICATE else RefusalKind.CONFIGURATION
+        text = f"{fault.node} would not work after a restart, because {fault.reason}"
+        yield GateRefusal(ground, text, advice=repair_advice(), code=fault.code)
     yield from _refusals_in_kubernetes(effects)
     for node, other in effects.shared_stores:
         yield _shared_store_refusal(node, other)

@@ -10,10 +10,13 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from symphony_doctor.model.action import PROCEDURE
 from symphony_doctor.model.cluster import Cluster
-from symphony_doctor.model.command import Operation
+from symphony_doctor.model.command import Operation, doctor_command, shell_line
 from symphony_doctor.model.evidence import Seen
-from symphony_doctor.model.finding import Remedy, Risk
+from symphony_doctor.model.finding import Blocker, Remedy, Risk, without_steps
+from symphony_doctor.model.kubernetes import StatefulSet
+from symphony_doctor.model.mirroring import is_system_view
 from symphony_doctor.model.stateful_sets import stateful_set_of
 from symphony_doctor.model.steps import Run
 from symphony_doctor.model.words import first_few, join_names
@@ -46,12 +49,24 @@ def awaiting_rollout(cluster: Cluster, repaired: Collection[str]) -> list[str]:
 def rollout_after_start(cluster: Cluster, name: str) -> tuple[str, ...]:
     """Return the statements about the stalled rollout that continues after the start of a node; none without one."""
     awaiting = awaiting_rollout(cluster, (name,))
-    return (_describe_continuation(awaiting), *_describe_losses(cluster, awaiting)) if awaiting else ()
+    return (_describe_continuation(awaiting),) if awaiting else ()
+
+
+def rollout_refusal(cluster: Cluster, started: Collection[str]) -> tuple[str, str] | None:
+    """Return a reason and advice if the start of some nodes would let a stalled rollout endanger data in memory."""
+    awaiting = awaiting_rollout(cluster, started)
+    stateful_set = stateful_set_of(cluster)
+    if stateful_set is None or not awaiting or not _may_lose_data(cluster, awaiting):
+        return None
+    reason = f"The stalled rollout would then restart {join_names(awaiting)}, which can lose data in memory"
+    return reason, f"First set updateStrategy to OnDelete: {shell_line(*on_delete_command(stateful_set))}"
 
 
 def with_rollout_after_starts(remedy: Remedy, cluster: Cluster) -> Remedy:
-    """Return a remedy with the costs of the stalled rollout that continues once it has started its nodes."""
+    """Return a remedy with the stalled rollout that continues after its starts; without steps if that risks data."""
     started = [step.node for step in remedy.procedure if step.node and step.operation in _STARTS]
+    if lines := rollout_refusal(cluster, started):
+        return without_steps(remedy, Blocker(lines), remedy.action or PROCEDURE)
     awaiting = awaiting_rollout(cluster, started)
     return _with_costs(remedy, cluster, awaiting, _describe_continuation(awaiting)) if awaiting else remedy
 
@@ -60,21 +75,39 @@ def with_stalled_rollout(remedy: Remedy, cluster: Cluster) -> Remedy:
     """Adapt a ``remedy`` that corrects a file of all pods to a stalled rollout, which would continue after the repair.
 
     Kubernetes would then restart the other pods without a safety check. If the rollout changes no field and has
-    reached no running pod, the remedy first undoes it, and `fix` restarts the pods safely. Any other rollout is left
-    to the operator, and the remedy names its costs. Without a stalled rollout, the remedy is unchanged.
+    reached no running pod, the remedy first undoes it, and `fix` restarts the pods safely. Any other rollout is
+    turned off first if it can lose data, and is otherwise a cost. Without a stalled rollout, the remedy is unchanged.
     """
     stateful_set = stateful_set_of(cluster)
     awaiting = awaiting_rollout(cluster, [node.name for node in cluster.nodes])
     if not awaiting or stateful_set is None or stateful_set.rollout is None:
         return remedy
     if stateful_set.rollout.changed_fields or _has_rollout_reached_running_pod(cluster):
-        return _with_costs(remedy, cluster, awaiting, _describe_continuation(awaiting))
+        if not _may_lose_data(cluster, awaiting):
+            return _with_costs(remedy, cluster, awaiting, _describe_continuation(awaiting))
+        turn_off = Run(
+            on_delete_command(stateful_set), heading="First turn off the rollout, which can lose data in memory"
+        )
+        follow_up = f"Replace the other pods with {doctor_command('restart')}, and put the former updateStrategy back"
+        return replace(remedy, commands=(turn_off, *remedy.commands), follow_ups=(*remedy.follow_ups, follow_up))
     revision = f"--to-revision={stateful_set.rollout.former_revision}"
     undo = Run(
         ("kubectl", "-n", stateful_set.namespace, "rollout", "undo", f"statefulset/{stateful_set.name}", revision),
         heading="First take back the rollout, which would restart the other pods without a safety check",
     )
     return replace(remedy, commands=(undo, *remedy.commands))
+
+
+def _may_lose_data(cluster: Cluster, restarted: Collection[str]) -> bool:
+    """Tell whether a rollout over some nodes can lose data in memory, or whether that is unknown."""
+    risks = DataPlacement(cluster).lost_in_turn((Operation.RESTART, name) for name in restarted)
+    return bool(risks or _replicated_in_memory(cluster))
+
+
+def on_delete_command(stateful_set: StatefulSet) -> tuple[str, ...]:
+    """Return the command after which Kubernetes replaces no pod by itself."""
+    patch = '{"spec":{"updateStrategy":{"type":"OnDelete","rollingUpdate":null}}}'
+    return "kubectl", "-n", stateful_set.namespace, "patch", f"statefulset/{stateful_set.name}", "-p", patch
 
 
 def _has_rollout_reached_running_pod(cluster: Cluster) -> bool:
@@ -108,4 +141,6 @@ def _only_copies(cluster: Cluster, restarted: Collection[str]) -> list[str]:
 
 def _replicated_in_memory(cluster: Cluster) -> list[str]:
     """Return the names of the replicated streams in memory. A majority of empty replicas can elect an empty leader."""
-    return [stream.name for stream in cluster.streams if not stream.config.is_file and stream.config.num_replicas > 1]
+    configs = (stream.config for stream in cluster.streams if not stream.config.is_file)
+    replicated = (config for config in configs if config.num_replicas > 1)
+    return [config.name for config in replicated if not is_system_view(config.mirror or "", config.storage)]

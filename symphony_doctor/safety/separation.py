@@ -27,7 +27,7 @@ def separated_nodes(cluster: Cluster) -> frozenset[str]:
     running = [node for node in cluster.nodes if not node.is_down]
     if quorum.votes(node.name for node in running) < quorum.needed:
         return frozenset()
-    groups = _connected_groups(cluster, [node for node in running if not _lacks_jetstream(node)])
+    groups = _connected_groups(cluster, [node for node in running if not runs_without_jetstream(node)])
     ranks = []
     for group in groups:
         if quorum.votes(node.name for node in group) >= quorum.needed:
@@ -38,7 +38,8 @@ def separated_nodes(cluster: Cluster) -> frozenset[str]:
     return frozenset(node.name for node in running) - {node.name for node in main_part}
 
 
-def _lacks_jetstream(node: Node) -> bool:
+def runs_without_jetstream(node: Node) -> bool:
+    """Tell whether a server reports that its JetStream is off. Its greeting shows that without any login."""
     if isinstance(node.jetstream, Seen):
         return not node.jetstream.value.enabled
     return isinstance(node.greeting, Seen) and not node.greeting.value.jetstream

@@ -19,16 +19,16 @@ from symphony_doctor.model.pod_failures import pod_failing_in_rollout, runs_with
 from symphony_doctor.model.quorum import Quorum, misnamed_nodes, quorum_of
 from symphony_doctor.model.replica_sync import ReplicaGroup, Shortfall
 from symphony_doctor.model.shared_host import store_sharers
+from symphony_doctor.model.start_faults import StartFault, StartFaultKind
 from symphony_doctor.model.stateful_sets import pod_awaited_before, why_no_route_resolves
 from symphony_doctor.model.units import unit_start
 from symphony_doctor.model.unloaded import reloadable_replicas, unloaded_replicas
 from symphony_doctor.model.words import plural
-from symphony_doctor.safety.next_start import cannot_start, refused_system_account
+from symphony_doctor.safety.next_start import cannot_start
 from symphony_doctor.safety.node_store import denied_data
 from symphony_doctor.safety.only_copies import DataPlacement, OnlyCopy, PlacedConsumer, unknown_origin
 from symphony_doctor.safety.prediction import PossibleLoss, PredictedLoss, Prediction
 from symphony_doctor.safety.rejoining import expired_operator, route_certificate_doubt, route_certificate_flaw
-from symphony_doctor.safety.unit_faults import blocking_unit_fault
 
 
 class StoppedStream(Struct, frozen=True):
@@ -83,8 +83,8 @@ class StopEffects(Struct, frozen=True):
     """the peers of the meta group behind gateways"""
     denied: tuple[str, ...] = ()
     """nodes whose server may not come back, because another user owns a part of its data"""
-    wrong_units: tuple[str, ...] = ()
-    """for each node whose systemd unit would not bring it back, a clause with the reason"""
+    start_faults: tuple[StartFault, ...] = ()
+    """the reasons, from findings, why running nodes would not start, rejoin or hold their data"""
     quorum_advice: str = ""
     """what must change before the quorum can spare these nodes"""
     awaited_pods: tuple[tuple[str, str], ...] = ()
@@ -116,7 +116,7 @@ class StopEffects(Struct, frozen=True):
         """
         interruptions = (self.unavailable, self.consumers, self.stopped_consumers, self.loading)
         data_at_risk = (self.lost, self.dangers, self.volatile, self.shared_stores, self.older_copies)
-        servers_that_may_not_start = (self.unstartable, self.denied, self.wrong_units)
+        servers_that_may_not_start = (self.unstartable, self.denied, self.start_faults)
         pods_that_may_not_return = (self.awaited_pods, self.failing_template)
         routes_that_may_not_reopen = (self.without_routes, self.refused)
         # each of these fields lists the streams, consumers or nodes with one kind of harm
@@ -224,16 +224,16 @@ def _with_next_start(effects: StopEffects, cluster: Cluster, running: list[Node]
     """
     targets = [node for node in cluster.nodes if node.name in effects.nodes]
     failing_template = _pods_that_would_get_failing_template(cluster, targets)
-    unit_faults = _reasons_by_node(cluster, running, blocking_unit_fault)
+    faults = _start_faults(cluster, running)
     return replace(
         effects,
         # nodes that are down already, and nodes that would have to begin loading their streams again
         down=_names_where(targets, lambda node: node.is_down),
         loading=_names_where(targets, lambda node: node.loading),
-        # nodes that may not start again: for their configuration, the owner of their data, or their systemd unit
-        unstartable=_names_where(running, _has_unstartable_configuration),
+        # nodes that may not start again: for their configuration, the owner of their data, or a finding
+        unstartable=_names_where(running, cannot_start),
         denied=_names_where(running, _may_be_denied_its_data),
-        wrong_units=tuple(fault for _, fault in unit_faults),
+        start_faults=tuple(fault for fault in faults if fault.kind is not StartFaultKind.UNKNOWN),
         # pods that would not return: their StatefulSet waits for another pod, or has a template that fails
         awaited_pods=_reasons_by_node(cluster, running, _awaited_pod),
         failing_template=failing_template,
@@ -255,9 +255,9 @@ def _names_where(nodes: Iterable[Node], condition: Callable[[Node], object]) -> 
     return tuple(node.name for node in nodes if condition(node))
 
 
-def _has_unstartable_configuration(node: Node) -> bool:
-    """Tell whether a server would not start with the node's configuration, or would refuse its system account."""
-    return bool(cannot_start(node) or refused_system_account(node))
+def _start_faults(cluster: Cluster, nodes: list[Node]) -> list[StartFault]:
+    names = {node.name for node in nodes}
+    return [fault for fault in cluster.start_faults if fault.node in names]
 
 
 def _may_be_denied_its_data(node: Node) -> bool:
@@ -329,6 +329,9 @@ def _doubts(
     for node in running:
         if doubt := route_certificate_doubt(cluster, node):
             yield node.name, doubt
+    for fault in _start_faults(cluster, running):
+        if fault.kind is StartFaultKind.UNKNOWN:
+            yield fault.node, fault.reason
 
 
 class _StreamEffects:
@@ -413,8 +416,8 @@ class _StreamEffects:
                 self.weakened += 1
             return
         refill = self._origins.refill(stream) if stream.config.mirror is not None else None
-        # it is not a mirror, or it has messages that its origin cannot restore
-        if refill is None or refill is Refill.PARTIAL:
+        # it is not a mirror, or it has messages that its origin cannot restore, or it can miss some
+        if refill is None or refill is Refill.PARTIAL or not self._origins.may_pause(stream):
             self.unavailable.append(StoppedStream(stream, left=remaining, needed=needed, behind=behind))
             return
         self.mirrors += 1

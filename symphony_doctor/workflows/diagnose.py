@@ -21,6 +21,7 @@ from symphony_doctor.changes.session.unfinished_work import abandoned_work
 from symphony_doctor.common.polling import now
 from symphony_doctor.diagnosis.engine.diagnose import diagnose, report_of
 from symphony_doctor.diagnosis.engine.ineffective import Ineffective
+from symphony_doctor.diagnosis.engine.start_faults import with_start_faults
 from symphony_doctor.diagnosis.engine.summarise import summarise
 from symphony_doctor.diagnosis.engine.waiting import seconds_until_futile, without_repeated_waits
 from symphony_doctor.formats.secrets.document_texts import Form
@@ -276,16 +277,17 @@ async def _diagnose_once(
         outcomes = without_repeated_waits(judged.outcomes, wait) if wait else judged.outcomes
         # the remedies that, according to the journal, have not helped before
         earlier_attempts = _earlier_attempts(sampler.request) if has_findings else None
+        newest_sample = with_start_faults(judged.later or cluster)
         report = report_of(
             outcomes,
             cluster,
-            later=judged.later,
+            later=newest_sample,
             problems=load_problems,
             judging=judging,
             surroundings=surroundings,
             ineffective=earlier_attempts,
         )
-    return replace(report, is_interrupted=judged.is_interrupted), judged.later or cluster
+    return replace(report, is_interrupted=judged.is_interrupted), newest_sample
 
 
 def judge(request: Request, checks: Iterable[Check], cluster: Cluster, *, problems: Iterable[str] = ()) -> Report:

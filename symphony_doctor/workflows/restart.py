@@ -47,6 +47,7 @@ from symphony_doctor.model.version_defaults import upgrade_risks
 from symphony_doctor.model.words import first_few, plural
 from symphony_doctor.output.reports._words import listing
 from symphony_doctor.safety.gate import AcceptedRisks, Gate, GateRefusal, RefusalKind
+from symphony_doctor.safety.pending_edits import describe_pending_edits
 from symphony_doctor.safety.removal import MIN_FAULT_TOLERANT
 from symphony_doctor.safety.system_account_restart import is_cut_off, lacking_files, reports_no_streams
 from symphony_doctor.workflows.access_step import (
@@ -467,6 +468,8 @@ class RollingRestart:
             number = self._checklist.number((RestartNode.action, name))
             lines.append(f"{number:2}. {_node_heading(self._session.cluster, name, shells[name])}")
             lines.extend(f"    $ {one_line(command)}" for command in self._nodes[name].commands)
+            if edits := describe_pending_edits(self._session.cluster, node_of(self._session.cluster, name)):
+                lines.extend(wrapped(f"{one_line(edits)}.", "    "))
             self._nodes[name].gate_refusals = tuple(refusal.sentence for refusal in node_refusals)
             for refusal in node_refusals:
                 # missing evidence is mentioned once, not for each node

@@ -12,6 +12,7 @@ from symphony_doctor.changes.session.dialogue import Dialogue
 from symphony_doctor.changes.session.repair_options import RepairOptions
 from symphony_doctor.changes.session.session import ChangeSession, Diagnosis
 from symphony_doctor.common.memory import free_earlier_samples, share_heap_between_threads
+from symphony_doctor.diagnosis.engine.start_faults import with_start_faults
 from symphony_doctor.formats.secrets.redaction import Secrets
 from symphony_doctor.model.check import Check
 from symphony_doctor.model.cluster import Cluster
@@ -62,9 +63,9 @@ class _LiveObserver(Struct, frozen=True):
     decoders: Decoders = field(default_factory=Decoders)
 
     async def observe(self, request: Request) -> Cluster:
-        """Read the cluster, without running checks."""
+        """Read the cluster, and run only the checks that the gate needs."""
         request = await self._prepared(request)
-        return await observe(request, self.secrets)
+        return with_start_faults(await observe(request, self.secrets))
 
     async def diagnose(self, request: Request, checks: Sequence[Check], wait: float | None) -> Diagnosis:
         """Read the cluster and run checks.

@@ -64,7 +64,7 @@ def test_no_running_node_is_restarted_with_the_configuration_of_another(tmp_path
         assert roots(host.doctor("run --json")) == [("CF016", ["node2"])]
         assert "use -c /etc/symphony/node2/nats.config" in " ".join(host.doctor().out.split())
         done = host.doctor("restart node2 --allow-unknown --allow-pause --yes")
-        assert "Correct the unit first" in " ".join((done.out + done.err).split()), done.out
+        assert "because the unit of" in " ".join((done.out + done.err).split()), done.out
         assert process.alive
 
         host.sh(f"sed -i /ExecStart/s/node1/node2/ {unit}; systemctl daemon-reload")

@@ -52,7 +52,7 @@ def test_cf016_fault_before_a_restart(lab):
         done = lab["node1"].doctor(DIAGNOSIS)
         assert roots(done) == [("CF016", ["node2"])], script
         assert correction in done.out
-    assert "Correct the unit first" in " ".join(lab["node1"].doctor("ok-to-stop node2 --ssh").out.split())
+    assert "because the unit of" in " ".join(lab["node1"].doctor("ok-to-stop node2 --ssh").out.split())
 
 
 @pytest.mark.parametrize(
@@ -68,7 +68,7 @@ def test_cf016_fault_before_a_restart(lab):
 )
 def test_the_gate_refuses_a_unit_that_systemd_cannot_start(lab, script):
     edit_unit(lab, script)
-    assert "Correct the unit first" in " ".join(lab["node1"].doctor("ok-to-stop node2 --ssh admin --sudo").out.split())
+    assert "because the unit of" in " ".join(lab["node1"].doctor("ok-to-stop node2 --ssh admin --sudo").out.split())
 
 
 def test_a_forgotten_reload_counts_if_it_matters(lab):

@@ -52,9 +52,7 @@ def lost(cluster: Cluster, operation: Operation, *names: str) -> list[str]:
         (stream("LIVE", NODES, 1, 90), {}, True),
         (stream("LIVE", NODES, 1, 150), {}, True),
         (stream("LIVE", NODES, 41, 140, max_msgs=100), {"max_msgs": 100}, True),
-        (stream("LIVE", NODES, 1, 100, max_msgs=10_000), {}, True),
         (stream("LIVE", NODES, 1, 100, max_msgs=100, discard='"new"'), {}, True),
-        (stream("LIVE", NODES, 1, 100, max_age=24 * HOUR), {}, True),
         (stream("LIVE", NODES, 91, 100, max_msgs=10), {}, False),
         (stream("LIVE", NODES, 1, 100, max_msgs=120), {}, False),
         (stream("LIVE", NODES, 1, 100, max_age=HOUR), {}, False),
@@ -67,8 +65,8 @@ def lost(cluster: Cluster, operation: Operation, *names: str) -> list[str]:
         (stream("LIVE", NODES, 1, 100), {"mirror__external__api": '"$JS.hub.API"'}, None),
     ],
     ids=[
-        *("equal", "read before the mirror", "ahead", "the same limit", "far from its limit", "refuses when full"),
-        *("far from its age", "has dropped", "near its limit", "about to expire", "keeps one per subject"),
+        *("equal", "read before the mirror", "ahead", "the same limit", "refuses when full"),
+        *("has dropped", "near its limit", "about to expire", "keeps one per subject"),
         *("work queue", "purged", "one deleted", "created again", "deleted", "in another domain"),
     ],
 )
@@ -82,6 +80,15 @@ def test_a_mirror_may_pause_only_if_its_origin_fills_it_again(
     expected = {True: [], False: ["ARCHIVE"], None: ["?"]}[ok]
     assert lost(cluster, Operation.RESTART, "node3") == (expected if storage == "memory" else [])
     assert lost(cluster, Operation.REPLACE, "node3") == expected
+
+
+@pytest.mark.parametrize("limit", [{"max_msgs": 10_000}, {"max_age": 24 * HOUR}], ids=str)
+@pytest.mark.parametrize("storage", ["file", "memory"])
+def test_a_mirror_may_not_pause_however_far_its_origin_is_from_a_lower_limit(limit, storage: str) -> None:
+    copy = stream("ARCHIVE", ("node3",), 1, 100, mirror="LIVE", storage=storage)
+    cluster = holding(holding(healthy(), stream("LIVE", NODES, 1, 100, **limit)), copy)
+    assert (answer(cluster, "node3"), answer(cluster, "node2")) == (False, True)
+    assert lost(cluster, Operation.REPLACE, "node3") == []
 
 
 def test_the_views_of_the_system_buckets_are_no_loss() -> None:

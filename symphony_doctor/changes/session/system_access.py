@@ -33,6 +33,7 @@ from symphony_doctor.model.offers import node_options
 from symphony_doctor.model.words import first_few, join_names, plural
 from symphony_doctor.safety.gate import Gate, RefusalKind, causes_of
 from symphony_doctor.safety.lost_machines import is_host_unreachable
+from symphony_doctor.safety.pending_edits import edits_of_operator
 from symphony_doctor.safety.recovery import server_id
 from symphony_doctor.safety.system_account_restart import (
     accepted_risks_of_restart,
@@ -225,6 +226,8 @@ def _plan_extra_restart(
             if pauses and not node.is_up:
                 continue
             refusal = why_unsuitable or refusal_of_key_restart(gate, node, operation_for(node), pauses=pauses)
+            if not refusal and (files := edits_of_operator(cluster, node)):
+                refusal = f"{node.name} would load the edit of {join_names(files)} that was made after its start"
             if refusal:
                 refusal_by_node[node.name] = refusal
                 continue
@@ -309,8 +312,9 @@ def _causes_of_refusals(gate: Gate, nodes: Sequence[Node]) -> Iterator[tuple[str
     for node in nodes:
         if node.is_down:
             yield from causes_of(RefusalKind.CONFIGURATION, node.name)
+            yield from ((fault.code, node.name) for fault in gate.cluster.start_faults if fault.node == node.name)
         for gate_refusal in gate.gate_refusals((node.name,), operation_for(node)):
-            yield from causes_of(gate_refusal.ground, node.name)
+            yield from gate_refusal.causes(node.name)
 
 
 def _refusal_advice(
@@ -336,6 +340,9 @@ def _refusal_advice(
             return f"Let the owners scale that data to 3 replicas, or give it up with `restart {name} --system-key`"
     if any(endangered_memory_streams(gate.cluster, candidate.node) for candidate in candidates.values()):
         return "Start the missing node again, or let the owners save and delete such streams"
+    for name, candidate in candidates.items():
+        if edits_of_operator(gate.cluster, candidate.node) and not gate.stopping((name,)).start_faults:
+            return f"Review the edit. If it is right, load it with `restart {name} --system-key`"
     return "Repair that first"
 
 

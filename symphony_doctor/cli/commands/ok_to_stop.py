@@ -46,6 +46,7 @@ def command(target: ClusterOptions, names: tuple[str, ...], *, is_json: bool) ->
       symphony-doctor ok-to-stop node2 && ssh node2 sudo systemctl restart symphony
       symphony-doctor ok-to-stop node2 --creds system.creds --server nats://node1:4222
     """  # noqa: D301 - \b keeps click from joining lines
+    from symphony_doctor.diagnosis.engine.start_faults import with_start_faults
     from symphony_doctor.model.copies import ClusterReplicas
     from symphony_doctor.output.reports.stopping import stopping_document
     from symphony_doctor.output.terminal.prose import wrapped_prose
@@ -55,13 +56,13 @@ def command(target: ClusterOptions, names: tuple[str, ...], *, is_json: bool) ->
     secrets = new_secrets()
     cluster = run_interruptible(observe(request, secrets))
     _require_nodes(cluster, names)
-    decision = stopping(cluster, names)
+    decision = stopping(with_start_faults(cluster), names)
     # a restart can make a replica that lacks messages the leader. If replicas seem to differ ("doubtful"), only a
     # second sample shows whether they really do
     needs_second_sample = decision.needs_second_sample or ClusterReplicas(cluster).doubtful
     if needs_second_sample and request.is_live:
         resampled_cluster = run_interruptible(sample_again(cluster, partial(observe, request, secrets)))
-        decision = stopping(resampled_cluster, names)
+        decision = stopping(with_start_faults(resampled_cluster), names)
     text = json.dumps(stopping_document(decision), indent=2) if is_json else _text(decision, names, cluster, request)
     # mask first: wrapping can break a secret across lines
     text, masked_count = secrets.clean(text)

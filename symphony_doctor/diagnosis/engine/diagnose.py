@@ -20,6 +20,7 @@ from symphony_doctor.diagnosis.engine.replaced_identity import without_repairs_f
 from symphony_doctor.diagnosis.engine.run import DEADLINE, CheckOutcome
 from symphony_doctor.diagnosis.engine.safeguard import safeguard
 from symphony_doctor.diagnosis.engine.shared_files import merge_shared_files, name_shared_files
+from symphony_doctor.diagnosis.engine.start_faults import with_start_faults
 from symphony_doctor.diagnosis.engine.timeouts import timeouts_of
 from symphony_doctor.diagnosis.engine.waits import with_waits
 from symphony_doctor.model.check import Check
@@ -65,6 +66,7 @@ def diagnose(
     check. ``judging`` has the operator's thresholds and mutes. ``surroundings`` decide how commands are written, and
     ``ineffective`` lists the remedies that `fix` has applied in vain.
     """
+    cluster = with_start_faults(cluster)
     # where a check requires it, a finding counts only if it persists between the samples
     outcomes = run_and_confirm(checks, cluster, deadline=deadline, parameters=judging.parameters)
     return report_of(
@@ -86,6 +88,7 @@ def report_of(
 
     The findings are grouped by cause, lose their unsafe remedies, are muted if the operator asks for it, and get
     their commands written out. If there is a ``later`` sample, that one decides which remedies are safe.
+    The newest sample must have its ``start_faults``.
 
     ``problems`` are errors outside the checks. ``judging`` has the operator's thresholds and mutes. ``surroundings``
     decide how commands are written, and ``ineffective`` lists the remedies that `fix` has applied in vain.

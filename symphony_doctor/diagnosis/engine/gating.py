@@ -35,7 +35,7 @@ from symphony_doctor.model.steps import (
 from symphony_doctor.model.words import capitalised, join_names, statements
 from symphony_doctor.remedies.shared_restart import without_restart
 from symphony_doctor.safety.dropped_settings import dropped_settings
-from symphony_doctor.safety.gate import Gate, GateRefusal, RefusalKind, causes_of
+from symphony_doctor.safety.gate import Gate, GateRefusal, RefusalKind
 from symphony_doctor.safety.next_start import cannot_start
 from symphony_doctor.safety.only_copies import DataPlacement, OnlyCopy
 from symphony_doctor.safety.prediction import PossibleLoss
@@ -55,6 +55,7 @@ _FORBIDDING: Final = _FORBIDDING_IN_OUTAGE | {
     RefusalKind.VOLUME,
     RefusalKind.LOADING,
 }
+_FILE_CHANGES: Final = (Edit, CopyConfiguration, DeriveConfiguration)
 _MAX_LISTED_LOSSES: Final = 3
 _WRONG_TEMPLATE: Final = frozenset({("K8011", "")})
 
@@ -179,8 +180,9 @@ class Gating:
                 waived = {*repaired, *self._waived_grounds(procedure, position)}
                 # in an outage, the gate judges each node alone, not together with those that are stopped already
                 judged_nodes = (node.name,) if is_outage else stopped_nodes
+                is_changed = any(isinstance(other, _FILE_CHANGES) and other.node == node.name for other in procedure)
                 # None means that the step is allowed, and needs no ok-to-stop before it
-                decision = self._decide(step, judged_nodes, waived, is_outage=is_outage)
+                decision = self._decide(step, judged_nodes, waived, is_outage=is_outage, is_changed=is_changed)
                 if decision is not None:
                     gated_steps.append(decision)
             gated_steps.append(step)
@@ -225,7 +227,7 @@ class Gating:
 
     def _grounds_repaired_while_stopped(self, name: str, steps_on_node: list[AnyStep]) -> Iterable[RefusalKind]:
         """Return the reasons against a node's next start that its steps remove, by changing files or their owner."""
-        if any(isinstance(step, Edit | CopyConfiguration | DeriveConfiguration) for step in steps_on_node):
+        if any(isinstance(step, _FILE_CHANGES) for step in steps_on_node):
             node = self._cluster.node(name)
             # its own files cannot repair the certificates of its peers
             has_expired_peers = node is not None and expired_peers(self._cluster, node)
@@ -258,14 +260,15 @@ class Gating:
         return node is None or not cannot_start(node)
 
     def _decide(
-        self, step: AnyStep, names: tuple[str, ...], waived: set[RefusalKind], *, is_outage: bool
+        self, step: AnyStep, names: tuple[str, ...], waived: set[RefusalKind], *, is_outage: bool, is_changed: bool
     ) -> OkToStop | None:
         """Return the ``ok-to-stop`` step that precedes a stop or restart, with a refusal if the gate forbids it.
 
         The gate lists its reasons against a stop, each with a ground such as QUORUM. Some grounds forbid the step. The
         others are doubts, which become the condition under which the operator may go on. ``names`` are the nodes that
         are then stopped together, and the last is that of the step. ``waived`` are the grounds that do not count. With
-        ``is_outage``, the procedure stops a majority on purpose.
+        ``is_outage``, the procedure stops a majority on purpose. A fault that another check declares is waived only
+        if the procedure changes the files of the node, which ``is_changed`` tells.
 
         Return ``None`` if the step is allowed, but the command ``ok-to-stop`` would refuse it or has nothing to
         protect.
@@ -274,7 +277,7 @@ class Gating:
         gate_refusals = self._gate.gate_refusals(names, operation)
         forbidding = self._forbidding_grounds(names, operation, waived, is_outage=is_outage)
         for gate_refusal in gate_refusals:
-            if gate_refusal.ground in forbidding:
+            if gate_refusal.ground in forbidding or (gate_refusal.code and not is_changed):
                 return replace(_refusing_step(operation, names, gate_refusal), heading=step.heading)
 
         if (
@@ -376,7 +379,7 @@ def _refusing_step(operation: Operation, names: tuple[str, ...], gate_refusal: G
     message = f"Do not {operation} {names[-1]} yet: {gate_refusal.clause}"
     if gate_refusal.advice not in {"", repair_advice()}:  # the reader has that report
         message += f". {gate_refusal.advice}"
-    return OkToStop(names, refusal=message, causes=causes_of(gate_refusal.ground, names[-1]))
+    return OkToStop(names, refusal=message, causes=gate_refusal.causes(names[-1]))
 
 
 def _blocker_of(gate: OkToStop) -> Blocker:

@@ -6,11 +6,11 @@ from typing import Final
 
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.container_files import origin_of
-from symphony_doctor.model.file_times import is_written_since_start
 from symphony_doctor.model.finding import Remedy, with_precondition
 from symphony_doctor.model.report import ReportedFinding
 from symphony_doctor.model.steps import CopyConfiguration, DeriveConfiguration, Edit, Restart, Start
 from symphony_doctor.model.words import join_names
+from symphony_doctor.safety.pending_edits import edited_files
 
 _FILES: Final = ("nats.config", "symphony.config")
 
@@ -34,8 +34,7 @@ def _files_edited_since_start(cluster: Cluster) -> set[tuple[str, str]]:
     """Return the files of running nodes that were written after the node's start, as pairs of node and file."""
     edits: set[tuple[str, str]] = set()
     for node in cluster.nodes:
-        if node.is_up:
-            edits.update((node.name, file) for file in _FILES if is_written_since_start(cluster, node, file))
+        edits.update((node.name, file) for file in edited_files(cluster, node))
     return edits
 
 

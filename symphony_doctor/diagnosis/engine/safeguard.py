@@ -48,15 +48,20 @@ def safeguard(
     all_findings = tuple(findings)
     prediction = Prediction(cluster)
     copies = ClusterReplicas(cluster)
-    gating = Gating(cluster)
     protecting_code_by_node: dict[str, str] = {}
     for item in all_findings:
         if item.code in protecting:
             for name in item.finding.nodes:
                 protecting_code_by_node.setdefault(name, item.code)
 
+    @cache
+    def gating_without(code: str) -> Gating:
+        # the remedies of a check repair the faults that it declares
+        other_faults = tuple(fault for fault in cluster.start_faults if fault.code != code)
+        return Gating(replace(cluster, start_faults=other_faults))
+
     @cache  # thousands of findings can have the same remedy
-    def make_safe(remedy: Remedy, *, repairs_start: bool) -> Remedy:
+    def make_safe(remedy: Remedy, declaring_code: str, *, repairs_start: bool) -> Remedy:
         # each step returns the remedy unchanged, with added preconditions, or as a refusal
         remedy = _without_edit_of_symphony_setting(with_procedure(remedy), cluster)
         remedy = _with_preconditions_checked(remedy, cluster)
@@ -66,11 +71,14 @@ def safeguard(
         # the gate refuses to stop a node that could not start again, for its configuration or certificate. A remedy
         # that repairs exactly that is exempt from these two grounds
         repaired_grounds = COMING_BACK if repairs_start else ()
-        return gating.remedy(remedy, repaired_grounds)
+        return gating_without(declaring_code).remedy(remedy, repaired_grounds)
 
+    declaring_codes = {fault.code for fault in cluster.start_faults}
     safe_findings = []
     for item in all_findings:
-        remedies = (make_safe(remedy, repairs_start=item.code in starting) for remedy in item.finding.remedies)
+        declaring_code = item.code if item.code in declaring_codes else ""
+        repairs_start = item.code in starting
+        remedies = (make_safe(remedy, declaring_code, repairs_start=repairs_start) for remedy in item.finding.remedies)
         safe_findings.append(item.with_remedies(remedies))
     return tuple(safe_findings)
 

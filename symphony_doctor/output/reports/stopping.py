@@ -8,6 +8,7 @@ from typing import Any, Final
 from symphony_doctor.formats.printable import one_line
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import doctor_command
+from symphony_doctor.model.start_faults import StartFaultKind
 from symphony_doctor.model.stateful_sets import pod_name_of, stateful_set_of
 from symphony_doctor.output.reports._words import listing, plural
 from symphony_doctor.safety.gate import RefusalKind, refusals_of_stop
@@ -92,7 +93,7 @@ def stopping_document(prediction: StopEffects) -> dict[str, Any]:
     Weakened streams keep their quorum with fewer replicas. Weak consumers lack a replica already, and stopped ones
     would lose their quorum. ``lost`` is data that exists only in the memory of the nodes.
 
-    Four keys list nodes: those whose server would not start with its configuration (``unstartable``), whose
+    Four keys list nodes: those whose server would not work with its configuration (``unstartable``), whose
     certificate would keep their routes closed, whose store may not be on a persistent volume (``volatile``), and
     that are still ``loading`` their streams.
     """
@@ -119,12 +120,17 @@ def stopping_document(prediction: StopEffects) -> dict[str, Any]:
             for loss in prediction.lost
         ],
         "data_at_risk": list(_danger_documents(prediction)),
-        "unstartable": list(prediction.unstartable),
-        "refused_certificates": [node for node, _ in prediction.refused],
+        "unstartable": _with_fault(prediction, StartFaultKind.CONFIGURATION, prediction.unstartable),
+        "refused_certificates": _with_fault(prediction, StartFaultKind.CERTIFICATE, dict(prediction.refused)),
         "volatile": list(prediction.volatile),
         "loading": list(prediction.loading),
         "unknown": [{"node": node or None, "reason": reason} for node, reason in prediction.unknown],
     }
+
+
+def _with_fault(prediction: StopEffects, kind: StartFaultKind, further: Collection[str]) -> list[str]:
+    faulty = (fault.node for fault in prediction.start_faults if fault.kind is kind)
+    return list(dict.fromkeys((*further, *faulty)))
 
 
 def _stopped_stream_document(stopped: StoppedStream) -> dict[str, Any]:

@@ -16,6 +16,7 @@ from symphony_doctor.changes.join.stops import refusals_of_next_start, servers_l
 from symphony_doctor.changes.session.session import ChangeSession
 from symphony_doctor.common.errors import InputError
 from symphony_doctor.diagnosis.engine.diagnose import diagnose
+from symphony_doctor.diagnosis.engine.start_faults import with_start_faults
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import repair_advice
 from symphony_doctor.model.configuration import NatsConfig
@@ -134,7 +135,7 @@ async def check_stops(
         planned = await _cluster_from_files(nodes, session, is_planned=True)
     # the members of a cluster that gets more nodes keep running
     stopping = [node.name for node in nodes if not (grows and node.is_member)]
-    if refusals := refusals_of_next_start(planned, stopping):
+    if refusals := refusals_of_next_start(with_start_faults(planned), stopping):
         reasons = "; ".join(refusal.text for refusal in refusals)
         raise InputError(f"{reasons}. Nothing was changed. {repair_advice()}")
     await _check_other_clusters(nodes, session)

@@ -7,6 +7,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.api import Disk, Health, Missing, Reason, Seen, Setting, Severity
 from symphony_doctor.diagnosis.engine.diagnose import diagnose
+from symphony_doctor.diagnosis.engine.start_faults import with_start_faults
 from symphony_doctor.model.effective import SettingOrigin, effective_settings
 from symphony_doctor.model.instance import Instance, Override
 from symphony_doctor.model.jetstream import Position
@@ -214,7 +215,7 @@ def test_no_node_is_restarted_with_a_system_account_that_has_jetstream():
     cluster = changed(healthy(), "node2", account_claims=Seen(accounts, "accounts"))
     assert "system account" in only("AC004", cluster).title
     assert "JetStream limits on node2" in only("AC004", cluster).title
-    assert [gate_refusal.ground for gate_refusal in Gate(cluster).gate_refusals(("node2",))] == [
+    assert [gate_refusal.ground for gate_refusal in Gate(with_start_faults(cluster)).gate_refusals(("node2",))] == [
         RefusalKind.CONFIGURATION
     ]
 

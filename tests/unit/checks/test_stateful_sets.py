@@ -17,7 +17,6 @@ from symphony_doctor.api import (
     Reason,
     Remedy,
     Restart,
-    Risk,
     Seen,
     Severity,
     Start,
@@ -349,7 +348,7 @@ def test_no_rollout_waits_for_the_shared_file(case):
     assert not any("rollout undo" in line for line in remedy.lines)
 
 
-def test_the_start_of_the_pod_that_stalls_a_rollout_names_what_the_rollout_can_lose():
+def test_the_start_of_the_pod_that_stalls_a_rollout_is_refused_if_the_rollout_can_lose_data():
     cluster = in_stalled_rollout(("resources",))
     start = Remedy("Start it", (), procedure=(Start(node="node1"),))
     assert Gating(cluster).remedy(start).costs == (ROLLOUT_CONTINUES,)
@@ -357,9 +356,21 @@ def test_the_start_of_the_pod_that_stalls_a_rollout_names_what_the_rollout_can_l
     holder = only_copy_in_memory("node2").node("node2")
     cluster = changed(cluster, "node2", jetstream=holder.jetstream, streams=holder.streams)
     gated = Gating(cluster).remedy(start)
-    assert gated.risk is Risk.DESTRUCTIVE
-    assert gated.costs[-1].startswith("This can lose")
-    assert rollout_after_start(cluster, "node1") == gated.costs
+    assert gated.procedure == ()
+    assert "kubectl -n prod patch statefulset/symphony" in gated.preconditions[-1]
+    for operation in (Operation.START, Operation.RESTART):
+        assert any("OnDelete" in refusal.advice for refusal in Gate(cluster).gate_refusals(("node1",), operation))
+
+
+def test_a_rollout_that_can_lose_data_is_turned_off_before_a_shared_file_is_corrected():
+    holder = only_copy_in_memory("node2").node("node2")
+    cluster = in_stalled_rollout(("image",), domain="hedless.prod")
+    cluster = changed(cluster, "node2", jetstream=holder.jetstream, streams=holder.streams)
+    report = diagnose(installed_checks(), cluster)
+    remedy = next(found.finding.remedies[0] for found in report.findings if found.code == "K8014")
+    commands = [line for line in remedy.lines if not line.startswith("#")]
+    assert "OnDelete" in commands[0]
+    assert "s/hedless.prod/headless.prod/" in commands[1]
 
 
 def test_a_pod_behind_an_unready_one_may_be_stopped_but_not_deleted():

@@ -3,6 +3,7 @@
 from msgspec.structs import replace
 
 from symphony_doctor.api import Seen
+from symphony_doctor.diagnosis.engine.start_faults import with_start_faults
 from symphony_doctor.model.command import Operation
 from symphony_doctor.model.instance import Instance, Invocation, UnitStart
 from symphony_doctor.remedies.managers import ServiceManager
@@ -57,7 +58,7 @@ def test_a_running_server_must_not_restart_into_the_store_of_its_neighbor():
     title = only("CF016", cluster).title
     assert "node2 works in /srv/1," in title
     assert title.endswith("data of node1")
-    assert "with the data of node1" in refusal(Gate(cluster), "node2", Operation.RESTART)
+    assert "with the data of node1" in refusal(Gate(with_start_faults(cluster)), "node2", Operation.RESTART)
     assert silent("CF016", edited_to("/srv/2", directories))
     assert silent("CF016", edited_to("/srv/1", directories, store_dir="/data/{}"))
 

@@ -13,6 +13,7 @@ import pytest
 from msgspec.structs import replace
 
 from symphony_doctor.api import Seen
+from symphony_doctor.diagnosis.engine.start_faults import with_start_faults
 from symphony_doctor.model.command import Operation
 from symphony_doctor.safety.gate import Gate
 from symphony_doctor.safety.unit_faults import blocking_unit_fault, unit_faults
@@ -130,7 +131,7 @@ def host(tmp_path, monkeypatch):
 def test_the_gate_refuses_a_unit_that_cannot_start(host, properties, problem):
     host.has_loaded("gone.mount", LoadState="not-found", ActiveState="inactive")
     host.has_loaded(**properties)
-    assert problem in refusal(Gate(host.cluster()), "node2", Operation.RESTART)
+    assert problem in refusal(Gate(with_start_faults(host.cluster())), "node2", Operation.RESTART)
 
 
 @pytest.mark.parametrize(
@@ -153,7 +154,7 @@ def test_a_unit_that_starts_has_no_fault(host, properties):
 def test_a_correction_counts_only_once_systemd_has_loaded_it(host):
     host.has_loaded(ExecStart=shown(RENAMED), NeedDaemonReload="yes")
     assert [fault.is_corrected for fault in host.faults()] == [True]
-    assert "daemon-reload" in refusal(Gate(host.cluster()), "node2", Operation.RESTART)
+    assert "daemon-reload" in refusal(Gate(with_start_faults(host.cluster())), "node2", Operation.RESTART)
 
 
 @pytest.mark.parametrize(
