@@ -130,10 +130,8 @@ SOURCE_POSITIONS: Final = Versions(since=("2.15",), source="filestore.go: source
 NEW_ARCHIVES: Final = Versions(since=("2.15",), source="stream_backup.go: CreateStreamSnapshotV2, RestoreStreamV2")
 """A server writes and reads stream.arc.s2, also of streams in memory. Earlier ones know only tar files."""
 
-RESTORE_ELECTION_GUARD: Final = Versions(
-    since=("2.14.8", "2.15.1"), source="jetstream_cluster.go: jsClusteredStreamRestoreRequest sets ScaleUp"
-)
-"""No empty replica wins the election during the upload of a replicated stream."""
+CONSUMER_PAUSE: Final = Versions(since=("2.11",), source="consumer.go: PauseUntil")
+"""A consumer with ``pause_until`` delivers nothing until then, and an update by a client keeps that setting."""
 
 TAR_COUNTS_AGAINST_LIMITS: Final = Versions(since=("2.10.27", "2.11.1"), source="306781218; stream.go: RestoreStream")
 """A restore adds the unpacked size of a tar file to the reserved bytes."""

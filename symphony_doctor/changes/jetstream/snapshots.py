@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, suppress
 from functools import partial
-from io import BytesIO
+from itertools import chain
 from pathlib import Path
 from typing import Any, BinaryIO, Final
 
@@ -31,7 +31,9 @@ from symphony_doctor.changes.jetstream.scaling import time_to_copy
 from symphony_doctor.common.polling import poll
 from symphony_doctor.formats.logs.messages import STORE_REASONS, fatal_reason
 from symphony_doctor.formats.nats.api_responses import Config, StreamInfo
-from symphony_doctor.formats.nats.archive_start import unsized_start
+from symphony_doctor.formats.nats.archive_start import rewritten_start
+from symphony_doctor.formats.nats.archive_writing import tar_with_settings
+from symphony_doctor.formats.nats.stream_archive import TAR, Archive, name_of
 from symphony_doctor.sources.backups import reason_of
 
 _CHUNK_BYTES: Final = 128 * 1024
@@ -118,11 +120,12 @@ async def upload(
     advance: Callable[[int], None] = lambda _: None,
     *,
     is_unsized: bool = False,
+    settings: Mapping[str, Config] | None = None,
 ) -> StreamInfo:
     """Create a stream from an archive, which is read from the file's present position. Return the new stream.
 
     ``advance`` gets the size of each chunk that was sent. With ``is_unsized``, the start of the archive is rewritten
-    so that it declares no size (``unsized_start``).
+    so that it declares no size. The consumers that ``settings`` names are created with these further settings.
 
     Raises ``RequestFailed``, and ``OSError`` for the file. A chunk has no number, so a lost one ends the upload.
     What a failed upload has left on the servers is removed, unless it is a trial stream, which its owner deletes.
@@ -133,16 +136,17 @@ async def upload(
     # the list of deleted messages can exceed the payload limit, and the server takes the state from the archive
     counters = {key: value for key, value in head.state.items() if isinstance(value, int)}
     with failing_as(f"cannot restore stream {name}"):
-        start = BytesIO(_start_without_size(archive, head) if is_unsized else b"")
+        parts = _parts(archive, head, settings or {}, is_unsized=is_unsized)
         # this request creates the stream, and returns the subject to which the chunks go
         response = await patient_client.change(
             f"$JS.API.STREAM.RESTORE.{name}", _Upload, SnapshotHeader(head.config, counters)
         )
         try:
-            # send the rewritten start, and then the rest of the file; the content of the responses does not matter
-            while chunk := start.read(chunk_size) or archive.read(chunk_size):
-                await patient_client.deliver(response.deliver_subject, object, chunk)
-                advance(len(chunk))
+            for part in parts:
+                for offset in range(0, len(part), chunk_size):
+                    chunk = part[offset : offset + chunk_size]
+                    await patient_client.deliver(response.deliver_subject, object, chunk)
+                    advance(len(chunk))
             # an empty chunk ends the upload, and its response comes only when the server has loaded the stream
             load_seconds = min(_RESTORE_SECONDS, time_to_copy(counters.get("bytes", 0), counters.get("messages", 0)))
             return await replace(client, seconds=load_seconds).deliver(response.deliver_subject, StreamInfo, b"")
@@ -153,11 +157,23 @@ async def upload(
             raise
 
 
-def _start_without_size(archive: BinaryIO, head: SnapshotHeader) -> bytes:
-    """Read the start of an archive, and return it rewritten to declare no size. Raises ``RequestFailed`` if invalid."""
+def _parts(
+    file: BinaryIO, head: SnapshotHeader, settings: Mapping[str, Config], *, is_unsized: bool
+) -> Iterator[bytes]:
+    """Return the bytes to upload. What must be rewritten is read at once. Raises ``RequestFailed`` if it is invalid."""
+    position = file.tell()
+    is_tar = name_of(file.read(64)) == TAR
+    file.seek(position)
+    rest = iter(partial(file.read, _CHUNK_BYTES), b"")
     try:
-        return unsized_start(archive, has_consumers=not is_trial(head.config))
-    except (ValueError, TypeError) as error:
+        if is_tar and settings:
+            parts = tar_with_settings(Archive(file), head.config["name"], settings)
+            return chain([next(parts)], parts)
+        if is_tar or not (settings or is_unsized):
+            return rest
+        start = rewritten_start(file, settings, is_unsized=is_unsized, has_consumers=not is_trial(head.config))
+        return chain([start], rest)
+    except (ValueError, TypeError, KeyError) as error:
         raise RequestFailed(f"its archive is not valid: {error}") from None
 
 

@@ -1,44 +1,49 @@
-"""Rewriting of the header of a stream.arc.s2, so that a server reserves less space for the restore."""
+"""Rewriting of the header of a stream.arc.s2, for the reserved space and the consumers of a restore."""
 
 from __future__ import annotations
 
 import json
-from typing import BinaryIO, Final
+from collections.abc import Mapping
+from typing import Any, BinaryIO, Final
 
 from msgspec.structs import replace
 
 from symphony_doctor.formats.nats.s2 import S2Error, decode_stream, uvarint
-from symphony_doctor.formats.nats.stream_archive import MAGIC, S2_HEAD, TAR, ArchiveEntry, chunks_of, name_of
+from symphony_doctor.formats.nats.stream_archive import MAGIC, S2_HEAD, ArchiveEntry, chunks_of
 
 _MAX_CHUNK_BYTES: Final = 4 * 1024 * 1024
 _CONTINUATION_BIT: Final = 0x80
 
 
-def unsized_start(file: BinaryIO, *, has_consumers: bool = True) -> bytes:
-    """Read the first chunks of an archive, and return a replacement for them in which the stream's size is 0.
+def rewritten_start(
+    file: BinaryIO, settings: Mapping[str, Mapping[str, Any]], *, is_unsized: bool, has_consumers: bool
+) -> bytes:
+    """Read the first chunks of an archive, and return a replacement for them. Raises ``ValueError``.
 
-    A server reserves the announced size for a restore, and otherwise counts each message as it stores it. The caller
-    sends the rest of ``file`` unchanged. Without ``has_consumers``, the replacement omits the consumers. Of a tar
-    file, nothing is read or returned. Raises ``ValueError``.
+    The caller sends the rest of ``file`` unchanged. Consumers get the further ``settings``, which are given by name.
+    Without ``has_consumers``, the replacement omits the consumers. With ``is_unsized``, the stream's size is 0: a
+    server reserves the announced size for a restore, and otherwise counts each message as it stores it.
 
     The archive is compressed in S2 chunks. Its content is a magic number, an entry with the stream's state as JSON, an
     entry for each consumer, and then the messages.
     """
-    start = file.tell()
-    is_tar = name_of(file.read(64)) == TAR
-    file.seek(start)
-    if is_tar:
-        return b""
     reader = _EntryReader(file)
     reader.read_bytes(len(MAGIC))
     state_entry = reader.read_entry()
-    state = {**json.loads(state_entry.data), "bytes": 0}
+    state = json.loads(state_entry.data)
+    if is_unsized:
+        state["bytes"] = 0
+    consumers = [reader.read_entry() for _ in range(state.get("consumer_count", 0))]
     if not has_consumers:
-        for _ in range(state.pop("consumer_count", 0)):
-            reader.read_entry()  # one entry for each consumer follows the state
-    new_state_entry = replace(state_entry, data=json.dumps(state).encode())
+        state.pop("consumer_count", None)
+        consumers = []
+    entries = [replace(state_entry, data=json.dumps(state).encode())]
+    for entry in consumers:
+        consumer = json.loads(entry.data)
+        consumer["config"] |= settings.get(entry.name.decode().removeprefix("consumers/"), {})
+        entries.append(replace(entry, data=json.dumps(consumer).encode()))
     # `unread` is the rest of the last chunk that was taken from the file, which must not be lost
-    return S2_HEAD + chunks_of(MAGIC + new_state_entry.encode() + reader.unread)
+    return S2_HEAD + chunks_of(MAGIC + b"".join(entry.encode() for entry in entries) + reader.unread)
 
 
 class _EntryReader:

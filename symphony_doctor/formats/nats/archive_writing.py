@@ -150,8 +150,41 @@ class TarWriter:
 def empty_tar(config: Mapping[str, Any], created: str) -> bytes:
     """Return the stream.tar.s2 of a stream without messages and consumers."""
     meta = json.dumps({"Created": created, **config}).encode()
-    checksum = highway_hash.checksum(hashlib.sha256(config["name"].encode()).digest(), meta)
-    return b"".join(tar_of([("meta.inf", meta), ("meta.sum", checksum.hex().encode())]))
+    return b"".join(tar_of([("meta.inf", meta), ("meta.sum", _meta_checksum(config["name"], meta))]))
+
+
+def tar_with_settings(source: Archive, stream: str, settings: Mapping[str, Mapping[str, Any]]) -> Iterator[bytes]:
+    """Yield the parts of a copy of a stream.tar.s2, in which consumers have further ``settings``, given by name."""
+    kept = []
+    added = []
+    for member in source.members:
+        meta = {} if member.name else _consumer_meta(source.content(member.content))
+        name = meta.get("durable_name") or meta.get("Name", "")
+        if name not in settings:
+            kept.append(member.whole)
+            continue
+        content = json.dumps({**meta, **settings[name]}).encode()
+        added.append(_tar_member(f"obs/{name}/meta.inf", content))
+        # a server writes this checksum over the earlier one, which has the same length
+        added.append(_tar_member(f"obs/{name}/meta.sum", _meta_checksum(f"{stream}/{name}", content)))
+    yield S2_HEAD
+    for span in _join_adjacent(kept):
+        for data, is_chunk in source.pieces(span):
+            yield data if is_chunk else chunks_of(data)
+    yield chunks_of(b"".join(added) + bytes(2 * tarfile.BLOCKSIZE))
+
+
+def _consumer_meta(content: bytes) -> dict[str, Any]:
+    # the header of a file can have a shortened path, so its content decides
+    try:
+        meta = json.loads(content)
+    except ValueError:
+        return {}
+    return meta if isinstance(meta, dict) and "ack_policy" in meta else {}
+
+
+def _meta_checksum(owner: str, meta: bytes) -> bytes:
+    return highway_hash.checksum(hashlib.sha256(owner.encode()).digest(), meta).hex().encode()
 
 
 def tar_of(files: Iterable[tuple[str, bytes]]) -> Iterator[bytes]:

@@ -310,7 +310,7 @@ class Archive:
         if state_span is None:
             return 0
         # the fourth number after two bytes (store.go, encodeConsumerState)
-        numbers = _ENTRY_HEAD.match(self._content(state_span), 2)
+        numbers = _ENTRY_HEAD.match(self.content(state_span), 2)
         return _decode_number(numbers[4]) if numbers else 0
 
     def all_records(self) -> Iterator[tuple[int, ArchiveEntry, Span]]:
@@ -364,7 +364,8 @@ class Archive:
                 yield self._read(start, end - start), False
             start = end
 
-    def _content(self, span: Span) -> bytes:
+    def content(self, span: Span) -> bytes:
+        """Return a span of the uncompressed content."""
         return self._read(span.start, span.end - span.start)
 
     def _add_seek_point(self, sequence: int, offset: int) -> None:
@@ -419,10 +420,10 @@ class Archive:
     @cached_property
     def index(self) -> block_index.BlockIndex | None:
         """The index in a tar file, which the server has written after it read the blocks."""
-        return block_index.parse(self._content(self._files.get(b"index.db", Span(0, 0))))
+        return block_index.parse(self.content(self._files.get(b"index.db", Span(0, 0))))
 
     def _read_block(self, number: int) -> MessageBlock:
-        block = MessageBlock(self._content(self.blocks[number]), "", 0, None)
+        block = MessageBlock(self.content(self.blocks[number]), "", 0, None)
         if block.damage:
             raise S2Error(f"block {number}.blk is damaged")
         return block

@@ -21,6 +21,7 @@ from msgspec.structs import replace
 from symphony_doctor.changes.backup.restore.follower_plan import whole_plan
 from symphony_doctor.changes.backup.restore.gaps import lacks_messages
 from symphony_doctor.changes.backup.restore.history import Recorder
+from symphony_doctor.changes.backup.restore.holding import is_held
 from symphony_doctor.changes.backup.restore.origins import Key
 from symphony_doctor.changes.backup.restore.plan import (
     RestoreAction,
@@ -317,11 +318,11 @@ async def _streams_with_all_messages(
 
 
 def _open_stream(situation: RestoreSituation, key: Key) -> StreamRecord | None:
-    """Return a live stream; ``None`` if it does not exist, or if an interrupted restore has closed it to clients."""
+    """Return a live stream; ``None`` if it does not exist, or an interrupted restore has left it closed or paused."""
     live = situation.streams.get(key)
     if live is None or restoring(live.config) or is_replacing(live.config):
         return None
-    return live
+    return None if any(is_held(consumer.config) for consumer in live.consumers) else live
 
 
 def _continued_streams(backup: Backup, situation: RestoreSituation) -> set[Key]:

@@ -11,12 +11,14 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Any, Final
 
+from symphony_doctor.changes.backup.restore.holding import HOLD, is_held
 from symphony_doctor.changes.backup.restore.sources import wait_until_filled
 from symphony_doctor.changes.jetstream.client import JetStreamClient, until
 from symphony_doctor.changes.jetstream.errors import RequestFailed
 from symphony_doctor.common.polling import poll
 from symphony_doctor.formats.backup_manifest import SavedConsumer, SavedStream
 from symphony_doctor.formats.nats.api_responses import ConsumerInfo, ListPage
+from symphony_doctor.model.server_versions import CONSUMER_PAUSE, NEW_ARCHIVES
 from symphony_doctor.safety.ledger import ConsumerCopy, ConsumerPosition
 
 _ASSIGNMENT_SECONDS: Final = 20.0
@@ -32,13 +34,13 @@ _START: Final = ConsumerPosition(0, 0)
 
 
 async def restore_consumers(
-    client: JetStreamClient, saved: SavedStream, *, in_archive: int, last_seq: int, can_reset: bool
+    client: JetStreamClient, saved: SavedStream, version: str, *, in_archive: int, last_seq: int, is_in_use: bool
 ) -> tuple[list[ConsumerCopy], list[str]]:
     """Make sure that a stream that was just loaded from a backup has every saved consumer at its saved position.
 
     The server itself restores the consumers in the archive, whose number is ``in_archive``. A consumer is created here
-    if it is missing, or if it is ahead of the stream's ``last_seq`` and so would skip new messages. ``can_reset`` means
-    that the servers support CONSUMER.RESET.
+    if it is missing, or if it is ahead of the stream's ``last_seq`` and so would skip new messages. ``version`` is that
+    of the oldest server. ``is_in_use`` means that an earlier attempt has loaded the stream, and consumers have moved.
 
     Return the state to expect on each replica of the consumers, and notes for the operator on changed configurations.
     Raises ``RequestFailed``.
@@ -48,6 +50,7 @@ async def restore_consumers(
     await _wait_for_new_mirror(client, saved)
     assigned_names = await _wait_for_assignments(client, saved, in_archive)
 
+    hold = HOLD if version in CONSUMER_PAUSE else {}
     expected = []
     notes = []
     for consumer in saved.consumers:
@@ -55,21 +58,30 @@ async def restore_consumers(
         if consumer.name in assigned_names:
             restored = await _wait_for_consumer(client, saved.name, consumer.name)
 
+        ack_floor = _ack_floor_within_stream(saved, consumer, last_seq)
         if restored is None:
-            config = await _create_at(client, saved, consumer, _ack_floor_within_stream(saved, consumer, last_seq))
+            config = await _create_at(client, saved, consumer, ack_floor, hold)
         elif _is_ahead_of_stream(saved, restored, last_seq):
-            await client.change(f"$JS.API.CONSUMER.DELETE.{saved.name}.{consumer.name}", object)
-            config = await _create_at(client, saved, consumer, min(restored.ack_floor.stream_seq, last_seq))
+            await client.delete_consumer(saved.name, consumer.name)
+            config = await _create_at(client, saved, consumer, min(restored.ack_floor.stream_seq, last_seq), hold)
+        elif is_in_use and restored.delivered.stream_seq < ack_floor and saved.config.get("retention") == "limits":
+            # the earlier attempt ended while it moved this consumer to its position
+            await client.delete_consumer(saved.name, consumer.name)
+            config = await _create_at(client, saved, consumer, ack_floor, hold)
         else:
             # the server has restored this consumer at a usable position
-            if can_reset:
+            if version in NEW_ARCHIVES and is_held(restored.config):
                 await _replicate_position(client, saved, restored)
-            position = _position_from_archive(saved, consumer, last_seq)
-            expected.append(_expected_consumer(consumer.name, consumer.config, position))
+            if is_in_use:
+                expected.append(_expected_consumer(consumer.name, restored.config, _START))
+            else:
+                position = _position_from_archive(saved, consumer, last_seq)
+                held_config = {**consumer.config, **HOLD} if is_held(restored.config) else consumer.config
+                expected.append(_expected_consumer(consumer.name, held_config, position))
             continue
 
         expected.append(_expected_consumer(consumer.name, config, _START))
-        if config != consumer.config:
+        if config.get("opt_start_seq") != consumer.config.get("opt_start_seq"):
             notes.append(f"consumer {consumer.name} keeps its position through opt_start_seq {config['opt_start_seq']}")
     return expected, notes
 
@@ -157,14 +169,15 @@ async def _replicate_position(client: JetStreamClient, saved: SavedStream, info:
 
 
 async def _create_at(
-    client: JetStreamClient, saved: SavedStream, consumer: SavedConsumer, ack_floor: int
+    client: JetStreamClient, saved: SavedStream, consumer: SavedConsumer, ack_floor: int, hold: Mapping[str, Any]
 ) -> dict[str, Any]:
     """Create a consumer that continues after the stream sequence ``ack_floor``, and return its configuration.
 
     Clients that declare their consumer are refused if its deliver policy has changed. So a start sequence is the last
     resort: if possible, the consumer keeps its configuration, and the earlier messages are acknowledged instead.
+    ``hold`` has the settings that pause the consumer, which a consumer lacks if it has to acknowledge messages.
     """
-    config = consumer.config
+    config = {**consumer.config, **hold}
     delivers_all = config.get("deliver_policy", "all") == "all"
     has_nothing_to_skip = delivers_all and ack_floor < max(1, saved.first_seq)
     # a work queue has no acknowledged message, and allows no other policy
@@ -175,15 +188,16 @@ async def _create_at(
     config_with_start = {key: value for key, value in config.items() if key != "opt_start_time"}
     config_with_start |= {"deliver_policy": "by_start_sequence", "opt_start_seq": ack_floor + 1}
     from_ack_floor = await client.create_consumer(saved.name, config_with_start)
-    if not delivers_all or not _can_fast_forward(saved, config, ack_floor):
+    if not delivers_all or not _can_fast_forward(saved, consumer.config, ack_floor):
         return config_with_start
 
     # Replace it by a consumer with the saved configuration. That one starts at the beginning, and must acknowledge
     # messages until it has as many pending as the first one.
     await client.change(f"$JS.API.CONSUMER.DELETE.{saved.name}.{consumer.name}", object)
+    config = consumer.config
     from_beginning = await client.create_consumer(saved.name, config)
     to_skip = from_beginning.num_pending - from_ack_floor.num_pending
-    await _acknowledge(client, f"{saved.name}.{consumer.name}", config, to_skip)
+    await _acknowledge(client, f"{saved.name}.{consumer.name}", config, to_skip, ack_floor)
     return config
 
 
@@ -197,11 +211,13 @@ def _can_fast_forward(saved: SavedStream, consumer_config: Mapping[str, Any], ac
     return ack_floor - saved.first_seq <= _MAX_SKIPPED_MESSAGES
 
 
-async def _acknowledge(client: JetStreamClient, subject: str, config: Mapping[str, Any], count: int) -> None:
+async def _acknowledge(
+    client: JetStreamClient, subject: str, config: Mapping[str, Any], count: int, ack_floor: int
+) -> None:
     """Move a pull consumer forward by fetching and acknowledging its next ``count`` messages, in batches.
 
     ``subject`` is ``STREAM.CONSUMER``, and ``config`` is the consumer's configuration. Raises ``RequestFailed`` if
-    the server has fewer messages.
+    the server has fewer messages up to the stream sequence ``ack_floor``.
     """
     limits = (_BATCH_MESSAGES, config.get("max_batch", 0), config.get("max_ack_pending", 0))
     max_batch = min(limit for limit in limits if limit > 0)
@@ -216,6 +232,9 @@ async def _acknowledge(client: JetStreamClient, subject: str, config: Mapping[st
                 # a message without a reply subject is a status of the server, such as "no messages"
                 if not message.reply:
                     raise RequestFailed(context)
+                if message.metadata.sequence.stream > ack_floor:
+                    # an acknowledgement would lose a message that no client has processed
+                    raise RequestFailed(f"{context}, because a client reads from it. Stop that client")
                 if config.get("ack_policy") == "none":
                     continue
                 if number < batch - 1:

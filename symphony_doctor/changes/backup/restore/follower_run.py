@@ -11,7 +11,7 @@ import msgspec
 from msgspec.structs import replace
 
 from symphony_doctor.changes.backup.restore.history import MIRROR, Recorder
-from symphony_doctor.changes.backup.restore.origins import AnyStream, Key, in_waves
+from symphony_doctor.changes.backup.restore.origins import Key, in_waves
 from symphony_doctor.changes.backup.restore.plan import RestorePlan, StreamDecision
 from symphony_doctor.changes.backup.restore.result import RestoreResult
 from symphony_doctor.changes.backup.restore.sources import (
@@ -88,14 +88,6 @@ class FollowerHandler:
         """the origin's sequence that a source had reached before the restore, by stream and index of the source"""
         self._opened_with: dict[Key, tuple[Config, dict[int, int]]] = {}
         """for each stream opened to clients, its configuration and the added start sequences by source index"""
-
-        streams: list[AnyStream] = [*backup.manifest.streams, *plan.followers]
-        sourced = set[Key]()
-        for stream in streams:
-            if stream.config.get("sources"):
-                sourced.update(plan.index.origins(stream))
-        self.sourced = frozenset(sourced)
-        """the streams that are a source of another one"""
 
     def log_in(self, account: str) -> AbstractAsyncContextManager[RenewableLogin]:
         """Log in to an account, or reuse the login of ``prepare``: an account can have only one temporary key."""

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.changes.backup.restore.capacity import fit_streams
 from symphony_doctor.changes.backup.restore.history import RestoreHistory
+from symphony_doctor.changes.backup.restore.holding import can_continue, has_delivered, is_held
 from symphony_doctor.changes.backup.restore.origins import Key, OriginIndex
 from symphony_doctor.changes.jetstream.closing import is_replacing, restoring
 from symphony_doctor.changes.jetstream.server_reports import StreamRecord
@@ -89,7 +90,14 @@ class StreamDecision(Struct, frozen=True):
         """Tell whether the stream must be restored, or reopened because an interrupted restore left it closed."""
         if self.action.changes:
             return True
-        return self.existing is not None and is_replacing(self.existing.config)
+        return self.existing is not None and (is_replacing(self.existing.config) or self.has_held_consumers)
+
+    @property
+    def has_held_consumers(self) -> bool:
+        """Tell whether a client has opened the stream of an interrupted restore, whose consumers are still paused."""
+        if self.existing is None or restoring(self.existing.config):
+            return False
+        return any(is_held(consumer.config) for consumer in self.existing.consumers)
 
 
 class OtherCopy(Struct, frozen=True):
@@ -508,8 +516,13 @@ def _plan_stream(situation: RestoreSituation, selection: RestoreSelection, saved
     replaced without a confirmation only if it is certainly empty.
     """
     existing = situation.streams.get(saved.key)
-    # the stream is missing, or only the remains of an interrupted restore exist
-    if existing is None or restoring(existing.config):
+    if existing is None:
+        return StreamDecision(saved, RestoreAction.RESTORE)
+    if restoring(existing.config):
+        is_in_use = has_delivered(saved, (consumer.as_copy() for consumer in existing.consumers))
+        if is_in_use and not can_continue(saved, backup_id(situation.manifest), existing.config, existing.last):
+            reason = "An unfinished restore has left it. Its consumers would deliver their messages again"
+            return StreamDecision(saved, RestoreAction.UNCONFIRMED, existing, reason)
         return StreamDecision(saved, RestoreAction.RESTORE, existing)
     # the backup has no messages of a mirror in memory, so the existing one is at least as good
     if saved.method == "definition":

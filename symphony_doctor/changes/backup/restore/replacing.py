@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.changes.atomic_files import synchronise
 from symphony_doctor.changes.backup.folder import seal
+from symphony_doctor.changes.backup.restore.holding import is_in_use
 from symphony_doctor.changes.backup.restore.plan import RestoreAction, StreamDecision, is_empty
 from symphony_doctor.changes.backup.save.run import usable_space
 from symphony_doctor.changes.backup.stream_copy import save_stream, write_file
@@ -62,7 +63,9 @@ async def make_way(
     if info is None:
         return None
     if restoring(info.config):
-        # these are the remains of an interrupted restore, which have no data of clients
+        # the remains of an interrupted restore have no data of clients, except the positions of consumers
+        if step.action is not RestoreAction.REPLACE and await is_in_use(client, step.saved, info):
+            raise StreamInTheWay("an unfinished restore has left it, and its consumers have delivered messages since")
         await client.delete_stream(name, info)
         return info
 

@@ -14,6 +14,7 @@ from msgspec import Struct, field
 from msgspec.structs import replace
 
 from symphony_doctor.changes.backup.restore import history as restore_history
+from symphony_doctor.changes.backup.restore import holding
 from symphony_doctor.changes.backup.restore.capacity import consumer_replicas, fewer_replicas, saved_replicas
 from symphony_doctor.changes.backup.restore.follower_run import FollowerHandler
 from symphony_doctor.changes.backup.restore.history import Recorder, RestoreHistory
@@ -35,6 +36,7 @@ from symphony_doctor.changes.session import journal as journals
 from symphony_doctor.changes.session.temporary_keys import AccountClients
 from symphony_doctor.common.errors import JournalError
 from symphony_doctor.formats.backup_manifest import SavedStream
+from symphony_doctor.formats.nats.api_responses import StreamInfo
 from symphony_doctor.formats.nats.jwt_change import JwtChangeError, issued_at
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import shell_line
@@ -232,6 +234,8 @@ class RestoreExecution(Struct, dict=True):
         for step in steps:
             if not step.action.changes:
                 await reopen(client, step.saved.name)
+                if step.has_held_consumers:
+                    await holding.release(client, step.saved)
                 # the stream is in use again, so no later run may roll it back to a saved copy
                 self._replaced_streams.release(step.saved.key)
 
@@ -305,6 +309,9 @@ class RestoreExecution(Struct, dict=True):
         # an upload begins only after any former stream of this name is deleted
         has_begun_upload = key in self._cleared
         if has_begun_upload:
+            saved = next(step.saved for step in self.plan.streams if step.saved.key == key)
+            if copy is None and await self._find_in_use(client, saved):
+                raise RequestFailed("It stays closed, because its consumers have delivered messages")
             return await self._prepare_rollback_of_upload(client, name, copy)
         if copy is None:
             return None
@@ -315,6 +322,15 @@ class RestoreExecution(Struct, dict=True):
             await reopen(client, name)
             return None
         return copy
+
+    @staticmethod
+    async def _find_in_use(client: JetStreamClient, saved: SavedStream) -> StreamInfo | None:
+        """Return the stream of an unfinished restore if its consumers have delivered messages."""
+        try:
+            info = await client.find_stream(saved.name)
+        except RequestFailed:
+            return None  # a failed upload can leave a name without a stream; ``make_way`` deletes no such stream
+        return info if info and await holding.is_in_use(client, saved, info) else None
 
     @staticmethod
     async def _prepare_rollback_of_upload(
@@ -342,7 +358,7 @@ class RestoreExecution(Struct, dict=True):
         has the counts and names such differences.
         """
         stream = copy.stream
-        loader = Loader(client.for_new_streams(), copy.backup, self.plan.version, sourced=self._following.sourced)
+        loader = Loader(client.for_new_streams(), copy.backup, self.plan.version)
         # if a client takes the name meanwhile, ``clear_name`` saves and deletes its stream
         replacement = StreamDecision(stream, RestoreAction.REPLACE)
         clear_name = partial(self._replaced_streams.clear, loader, replacement, is_first=False)
@@ -472,14 +488,16 @@ class RestoreExecution(Struct, dict=True):
     ) -> LoadedStream | None:
         """Load the stream ``name`` from the backup, and leave it closed to clients. Return ``None`` after a failure.
 
-        If the name is among ``names_in_use``, the existing stream is first saved and deleted. A failure is noted in
-        the result. ``pending`` has the steps that remain to be tried, by stream name; the stream is removed from it
-        if a retry would fail in the same way.
+        If the name is among ``names_in_use``, the existing stream is first saved and deleted, unless an earlier
+        attempt has loaded it and its consumers have delivered messages. A failure is noted in the result.
+
+        ``pending`` has the steps that remain to be tried, by stream name; the stream is removed from it if a retry
+        would fail in the same way.
         """
         step = pending[name]
         label = self.plan.label(step.saved.key)
         advance = partial(self.progress.advance, step.saved.key, size=upload_size(step.saved))
-        loader = Loader(client.for_new_streams(), self.backup, self.plan.version, advance, self._following.sourced)
+        loader = Loader(client.for_new_streams(), self.backup, self.plan.version, advance)
 
         async def clear_name() -> None:
             """Save and delete the existing stream of that name, and record that the upload begins."""
@@ -491,6 +509,9 @@ class RestoreExecution(Struct, dict=True):
         slots = self._large_upload_slots if step.saved.bytes > _LARGE_STREAM_BYTES else self._upload_slots
         try:
             async with slots:
+                in_use = await self._find_in_use(client, step.saved) if name in names_in_use else None
+                if in_use and holding.can_continue(step.saved, self.plan.backup, in_use.config, in_use.state.last_seq):
+                    return await loader.resume(step.saved, step.replicas)
                 if name in names_in_use:
                     await clear_name()
                 # the streams that source this one must keep their positions in it
@@ -539,6 +560,9 @@ class RestoreExecution(Struct, dict=True):
         """
         config = await self._following.before_opening(client, loaded)
         notes = list(loaded.notes)
+        # the mark of an unfinished restore goes last, so that no consumer stays paused unnoticed
+        if loaded.saved.consumers:
+            await holding.release(client, loaded.saved)
         opened = await client.update_stream(config)
         self._replaced_streams.release(loaded.saved.key)
         if changed := settings_changed(config, opened.config):

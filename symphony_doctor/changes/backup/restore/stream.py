@@ -8,10 +8,13 @@ from typing import Any, BinaryIO, Final
 
 import msgspec
 from msgspec import Struct
+from msgspec.structs import replace
 
+from symphony_doctor.changes.backup.live_stream import read_stream
 from symphony_doctor.changes.backup.memory_streams import replay
 from symphony_doctor.changes.backup.restore.capacity import consumer_replicas
 from symphony_doctor.changes.backup.restore.consumers import restore_consumers
+from symphony_doctor.changes.backup.restore.holding import HOLD
 from symphony_doctor.changes.backup.restore.plan import backup_id
 from symphony_doctor.changes.backup.saved_gaps import gap_after_loading
 from symphony_doctor.changes.backup.shortfall import require_messages
@@ -25,7 +28,7 @@ from symphony_doctor.formats.backup_manifest import SavedFile, SavedStream
 from symphony_doctor.formats.nats.api_responses import Config, StreamContents, StreamInfo
 from symphony_doctor.formats.nats.s2 import S2Error
 from symphony_doctor.formats.nats.stream_archive import TAR, Archive
-from symphony_doctor.model.server_versions import NEW_ARCHIVES, RESTORE_ELECTION_GUARD
+from symphony_doctor.model.server_versions import CONSUMER_PAUSE, NEW_ARCHIVES
 from symphony_doctor.safety.ledger import StreamCopy
 from symphony_doctor.sources.backups import Backup, reason_of
 
@@ -58,7 +61,7 @@ class UploadOptions(Struct, frozen=True):
 
 
 class LoadedStream(Struct, frozen=True):
-    """A stream that is restored, but still closed to clients.
+    """A stream that is restored, but still closed to clients, and whose consumers are held.
 
     ``config`` opens it. The ledger compares each replica with ``expected``. ``loaded_at`` is by the server's clock.
     """
@@ -82,8 +85,6 @@ class Loader(Struct, frozen=True):
     backup: Backup
     version: str
     advance: Callable[[int], None] = lambda _: None
-    sourced: frozenset[tuple[str, str]] = frozenset()
-    """the streams that are a source of another one"""
 
     async def load(self, saved: SavedStream, replicas: int, make_way: MakeWay) -> LoadedStream:
         """Restore a saved stream with its consumers and ``replicas``, check its counts, and leave it closed to clients.
@@ -91,9 +92,32 @@ class Loader(Struct, frozen=True):
         The result has the configuration that opens the stream, and the state that the caller should find on each
         replica first. ``make_way`` is called whenever the stream's name is taken. Raises ``RequestFailed``.
         """
-        open_config = {**reopened(saved.config), "num_replicas": replicas}
         uploaded, current_replicas = await self._upload_within_limits(saved, replicas, make_way)
-        message_count, expiry_notes = await require_messages(saved, self.backup, uploaded)
+        counted = await require_messages(saved, self.backup, uploaded)
+        return await self._complete(saved, uploaded, counted, current_replicas, replicas, is_in_use=False)
+
+    async def resume(self, saved: SavedStream, replicas: int) -> LoadedStream:
+        """Do the same as ``load`` with the stream that an earlier attempt has uploaded, and keep its consumers."""
+        live = await read_stream(self.client, saved.name)
+        # a queue has removed the messages that were consumed since
+        consumed = replace(saved, consumers=replace(live, consumers=live.consumers + live.ephemeral).saved_consumers)
+        counted = await require_messages(consumed, self.backup, live.info)
+        # this also ends an interrupted scaling
+        await scale(self.client, saved.name, replicas)
+        return await self._complete(saved, live.info, counted, replicas, replicas, is_in_use=True)
+
+    async def _complete(
+        self,
+        saved: SavedStream,
+        uploaded: StreamInfo,
+        counted: tuple[int, list[str]],
+        current_replicas: int,
+        replicas: int,
+        *,
+        is_in_use: bool,
+    ) -> LoadedStream:
+        """Give an uploaded stream its consumers and ``replicas``. ``counted`` is the result of ``require_messages``."""
+        message_count, expiry_notes = counted
         # The upload can have used fewer replicas. They are raised after the consumers are restored, unless a consumer
         # needs more replicas than the stream has.
         if current_replicas < consumer_replicas(saved):
@@ -104,9 +128,10 @@ class Loader(Struct, frozen=True):
         consumers, consumer_notes = await restore_consumers(
             self.client,
             saved,
+            self.version,
             in_archive=uploaded.state.consumer_count,
             last_seq=last_seq,
-            can_reset=self.version in NEW_ARCHIVES,
+            is_in_use=is_in_use,
         )
         if current_replicas != replicas:
             await scale(self.client, saved.name, replicas)
@@ -128,7 +153,7 @@ class Loader(Struct, frozen=True):
         gap = "" if expiry_notes else gap_after_loading(self.backup, saved, uploaded.state)
         return LoadedStream(
             saved=saved,
-            config=open_config,
+            config={**reopened(saved.config), "num_replicas": replicas},
             expected=expected,
             messages=message_count,
             last_seq=last_seq,
@@ -143,21 +168,17 @@ class Loader(Struct, frozen=True):
 
         The caller adds the other replicas after the upload. There are three reasons to start with one:
 
-        - Without the ``RESTORE_ELECTION_GUARD`` of NATS 2.15.1, an empty replica can win an election during the upload.
+        - Before NATS 2.14.8 and 2.15.1, an empty replica can win an election during the upload.
           The server that receives the archive can then crash (jetstream_cluster.go, ``monitorStream``).
         - Before 2.15, messages that are published again must not enter a Raft log. A replica that restarts would apply
           them without the transform of their subjects.
         - The leader of a replicated upload has a creation time of its own until it restarts. A stream that sources this
-          one (``sourced``) then takes it for a new stream, and copies all messages again.
+          one, now or later, then takes it for a new stream, and copies all messages again.
         """
         # such a stream has no archive, and is only created
         if saved.method == "definition":
             return replicas
-        is_new_server = self.version in NEW_ARCHIVES
-        is_guarded = is_new_server and self.version in RESTORE_ELECTION_GUARD
-        if is_guarded and saved.key not in self.sourced:
-            return replicas
-        upload_creates_consumers = saved.method == "snapshot" or is_new_server
+        upload_creates_consumers = saved.method == "snapshot" or self.version in NEW_ARCHIVES
         if upload_creates_consumers and consumer_replicas(saved) > 1:
             return replicas  # a consumer cannot have more replicas than its stream
         return 1
@@ -279,7 +300,8 @@ class Loader(Struct, frozen=True):
                 return await self._wait_until_settled(saved.name, replicas=0)
             # the restore request has the configuration to use, and the stream's saved state
             head = SnapshotHeader(options.config, self.head(saved).state)
-            return await upload(self.client, head, file, self.advance, is_unsized=options.is_unsized)
+            holds = {consumer.name: HOLD for consumer in saved.consumers if self.version in CONSUMER_PAUSE}
+            return await upload(self.client, head, file, self.advance, is_unsized=options.is_unsized, settings=holds)
 
     async def _wait_until_settled(self, name: str, replicas: int) -> StreamInfo:
         """Return STREAM.INFO once the stream is served. Also wait briefly for its ``replicas``, unless that is 0."""
