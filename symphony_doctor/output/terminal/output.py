@@ -19,6 +19,8 @@ from symphony_doctor.formats.secrets.redaction import Secrets
 from symphony_doctor.output.terminal.prose import is_screen
 from symphony_doctor.sources.sudo_caller import give_to_sudo_caller
 
+_OWN_FILES = "/proc/self/fd"
+
 
 def is_interactive() -> bool:
     """Tell whether a person reads the output at a terminal, and can answer questions there."""
@@ -158,15 +160,32 @@ def replace_file(path: Path) -> Iterator[IO[bytes]]:
     Only its owner can read it, unless the block changes its mode. Under sudo, the owner can be the caller of sudo.
     """
     temporary = path.with_name(f".{path.name}.{os.getpid()}.new")
-    handle = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600)
+    # a file without a name disappears with its process, even after a kill
+    unnamed = _open_unnamed(path.parent)
+    flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC
+    handle = os.open(temporary, flags, 0o600) if unnamed is None else unnamed
     try:
         with os.fdopen(handle, "wb") as file:
             give_to_sudo_caller(handle, path.parent)
             yield file
+            if unnamed is not None:
+                file.flush()
+                # only with a directory descriptor does Python ask the system to follow the link
+                os.link(f"{_OWN_FILES}/{handle}", temporary, src_dir_fd=handle, follow_symlinks=True)
         temporary.replace(path)
     except BaseException:
         temporary.unlink(missing_ok=True)
         raise
+
+
+def _open_unnamed(directory: Path) -> int | None:
+    """Return the descriptor of a new private file without a name; ``None`` if the system cannot name it later."""
+    if not hasattr(os, "O_TMPFILE") or not Path(_OWN_FILES).is_dir():
+        return None
+    try:
+        return os.open(directory, os.O_WRONLY | os.O_TMPFILE | os.O_CLOEXEC, 0o600)
+    except OSError:
+        return None
 
 
 def os_error_message(error: OSError) -> str:
