@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import copy
+import re
 import shutil
 import signal
 import time
@@ -12,6 +13,7 @@ from pathlib import Path
 import pyrage
 import pytest
 
+from symphony_doctor.changes.backup.restore.plan import RECREATED
 from tests.support.program import PROGRAM
 from tests.support.servers import LAST_PATCHES, MIDDLE, NEWEST, OLDEST, server_of
 from tests.untidy import audit, clients, commands, data, reading, site, variants
@@ -102,11 +104,15 @@ def test_new_nodes_get_all_that_was_acknowledged(tmp_path: Path, saved_by: str, 
             await _replace_nodes(one, backups, key, new_server)
 
             restore = _backup(one, "restore", backups, *_access(one, "node1"))
-            statuses = [await commands.kill_at(one, restore, *each) for each in _PHASES]
+            # the clients acknowledge out of order, which only some archives record
+            offer = (await commands.run([*restore, "--dry-run"])).output
+            names = set(re.findall(r"--yes-destructive[= ](\S+)", offer)) - {RECREATED}
+            confirmed = [*restore, *(f"--yes-destructive={name}" for name in names)]
+            statuses = [await commands.kill_at(one, confirmed, *each) for each in _PHASES]
             # a call can pass a later phase before the signal arrives
             assert statuses[0] == -signal.SIGKILL
             assert set(statuses) <= {-signal.SIGKILL, 0}
-            done = await commands.run(restore)
+            done = await commands.run(confirmed)
             assert done.status == 0
 
             await _accept_noted_starts(one, done.output)

@@ -114,7 +114,7 @@ async def replay(client: JetStreamClient, config: Mapping[str, Any], file: Binar
         unexpired = (message for message in archive.messages() if not message.is_expired(config, server_time))
         # A ``Nats-Expected-`` header makes a message depend on an earlier one, and the server checks the header again
         # now. If that earlier message is gone, its filler must resemble it.
-        fillers = _Fillers(client, config, _expected_predecessors(unexpired))
+        fillers = _Fillers(client, config, expected_predecessors(unexpired))
         await fillers.make_room(staging)  # raises max_bytes, so that the fillers push out no real message
         for message, headers, data in as_published(config, archive, server_time):
             await fillers.fill(next_sequence, message.sequence)
@@ -161,7 +161,7 @@ def _start_sequence(archive: Archive, first_seq: int) -> int:
 
     A server checks ``Nats-Expected-`` headers again, so the replay must publish a stand-in for that message.
     """
-    predecessors = _expected_predecessors(archive.messages())
+    predecessors = expected_predecessors(archive.messages())
     lowest = min((first_seq, *predecessors.subjects, *predecessors.id_headers))
     return max(1, lowest)
 
@@ -271,7 +271,7 @@ async def _publish(
         raise RequestFailed("the server has not stored it with this sequence")
 
 
-def _expected_predecessors(messages: Iterable[ArchiveEntry]) -> _Predecessors:
+def expected_predecessors(messages: Iterable[ArchiveEntry]) -> _Predecessors:
     """Collect what the ``Nats-Expected-`` headers of saved messages require of the messages before them.
 
     A server checks these headers again when a restore publishes the messages. So a stand-in for a deleted message needs

@@ -35,12 +35,14 @@ from symphony_doctor.changes.backup.restore.plan import (
     RestoreSituation,
     StreamDecision,
     backup_id,
+    oldest_version,
     require_same_installation,
     select,
     with_pushed,
 )
 from symphony_doctor.changes.backup.restore.result import RestoreResult
 from symphony_doctor.changes.backup.restore.run import LOGIN_LASTS, RestoreExecution, upload_size
+from symphony_doctor.changes.backup.restore.side_effects import find_side_effects
 from symphony_doctor.changes.backup.restore.text import document, plan_lines, result_lines, rewrite_command
 from symphony_doctor.changes.backup.saved_gaps import find_gaps
 from symphony_doctor.changes.jetstream.client import JetStreamClient
@@ -270,7 +272,9 @@ async def read_situation(backup: Backup, jwts: Mapping[str, Jwt], session: Chang
     # the imports of accounts show which streams of other accounts their mirrors and sources follow
     async with _system_client(session) as system:
         origin_index = await read_imports(system, situation)
-        return replace(situation, index=origin_index)
+    version = oldest_version(cluster)
+    side_effects = await asyncio.to_thread(find_side_effects, backup, live_streams, origin_index, version)
+    return replace(situation, index=origin_index, side_effects=side_effects)
 
 
 async def execute_restore(
@@ -604,16 +608,16 @@ def _exceeds_confirmed(action: RestoreAction, confirmed: RestoreAction, *, is_co
 
 
 def ask_names(plan: RestorePlan, dialogue: Dialogue) -> frozenset[str]:
-    """Ask the operator to type the name of each existing stream whose replacement needs a confirmation.
+    """Ask the operator to type the name of each stream whose restore needs a confirmation.
 
     Return the names that were typed correctly. An empty answer skips all remaining streams.
     """
     unconfirmed = [step for step in plan.streams if step.action is RestoreAction.UNCONFIRMED]
     # several streams can share one word
-    distinct_words = dict.fromkeys(step.confirm_with for step in unconfirmed)
+    verbs = {step.confirm_with: "save and replace" if step.existing else "restore" for step in unconfirmed}
     confirmed = set()
-    for word in distinct_words:
-        answer = dialogue.ask(f"Type {one_line(word)} to save and replace it, - to skip it, or nothing to skip all:  ")
+    for word, verb in verbs.items():
+        answer = dialogue.ask(f"Type {one_line(word)} to {verb} it, - to skip it, or nothing to skip all:  ")
         if not answer:
             break
         if answer == word:

@@ -28,6 +28,7 @@ from symphony_doctor.changes.backup.restore.plan import (
     RestorePlan,
     RestoreSelection,
     RestoreSituation,
+    StreamDecision,
     backup_id,
     is_original,
     is_restored,
@@ -360,8 +361,12 @@ def _confirmed_plan(situation: RestoreSituation, session: ChangeSession) -> Rest
         return plan
     for step in plan.streams:
         if step.action is RestoreAction.UNCONFIRMED:
-            session.dialogue.warn(f"Stream {plan.label(step.saved.key)} exists. {step.reason}")
+            session.dialogue.warn(f"Stream {_unconfirmed(plan, step)}")
     return whole_plan(situation, RestoreSelection(confirmed=confirmed | ask_names(plan, session.dialogue)))
+
+
+def _unconfirmed(plan: RestorePlan, step: StreamDecision) -> str:
+    return f"{plan.label(step.saved.key)} {'exists' if step.existing else 'is missing'}. {step.reason}"
 
 
 def _problems(plan: RestorePlan, result: RestoreResult) -> Iterator[str]:
@@ -369,6 +374,7 @@ def _problems(plan: RestorePlan, result: RestoreResult) -> Iterator[str]:
     for step in plan.streams:
         label = plan.label(step.saved.key)
         if step.action is RestoreAction.UNCONFIRMED:
-            yield f"{label} exists. {step.reason}. To save and replace it, add {confirmation(step.confirm_with)}"
+            verb = "save and replace" if step.existing else "restore"
+            yield f"{_unconfirmed(plan, step)}. To {verb} it, add {confirmation(step.confirm_with)}"
         elif step.saved.key not in result.restored:
             yield f"{label}: {result.failed.get(label) or step.reason or 'its origin is not restored'}"

@@ -123,7 +123,7 @@ async def _restore(stream: LostStream, join_session: ChangeSession, *, is_empty:
     have written to it since, or if its full restore fails.
     """
     backup = read_backup(Path(stream.backup))
-    selection = RestoreSelection((stream.account,), (stream.name,))
+    selection = RestoreSelection((stream.account,), (stream.name,), is_loss_confirmed=True)
     # Ask no questions, and drop the losses that the operator has confirmed for the join. Otherwise the restore could
     # replace messages that were written after the stream was lost
     options = replace(join_session.options, yes=True, confirmed=frozenset(), typed=_restore_arguments(stream))

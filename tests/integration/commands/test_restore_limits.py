@@ -8,6 +8,7 @@ from itertools import product
 
 import pytest
 
+from symphony_doctor.changes.backup.restore.holding import release
 from symphony_doctor.changes.backup.restore.stream import Loader
 from symphony_doctor.changes.backup.shortfall import require_messages
 from symphony_doctor.changes.backup.stream_copy import save_stream
@@ -61,6 +62,7 @@ async def restore(client, backup):
     found = client.nats.connected_server_version
     await client.delete_stream(saved.name)
     loaded = await Loader(client, backup, f"{found.major}.{found.minor}.{found.patch}").load(saved, 1, None)
+    await release(client, saved)
     assert not settings_changed(saved.config, (await client.update_stream(loaded.config)).config)
     return loaded
 

@@ -44,7 +44,7 @@ def whole_plan(situation: RestoreSituation, selection: RestoreSelection) -> Rest
     )
     plan = _MirrorPlanner(situation, selection, plan).add_mirrors()
     plan = replace(plan, followers=tuple(_sourcing_streams(situation, plan)))
-    return replace(plan, notes=(*plan.notes, *_side_effect_notes(plan)))
+    return replace(plan, notes=(*plan.notes, *_notes(situation, plan)))
 
 
 def _all_account_names(situation: RestoreSituation, plan: RestorePlan) -> dict[str, str]:
@@ -351,42 +351,12 @@ def _rebuilt_definition(mirror: StreamRecord, origin: SavedStream) -> SavedStrea
     )
 
 
-def _side_effect_notes(plan: RestorePlan) -> Iterator[str]:
-    """Yield the warnings of a restore's plan about its side effects.
-
-    A rebuilt mirror can stall on old servers, the sources of a stream can be rewritten, a mirror that was saved
-    ahead of its origin skips messages, and a replaced stream loses its newer consumers.
-    """
-    if plan.version in MIRROR_CHECKS_REVISIONS and any(name.startswith("KV_") for _, name in plan.mirrors):
-        yield "Before NATS 2.11.5, a rebuilt mirror can stall at an updated key. Use --keys PATTERN to avoid that."
+def _notes(situation: RestoreSituation, plan: RestorePlan) -> Iterator[str]:
+    """Yield the sources that can be rewritten, and the side effects that the operator has confirmed."""
     for follower in plan.followers:
         label = plan.label(follower.key)
         yield f"Stream {label} keeps its position. For that, the start and the filters of its source can be rewritten."
-    yield from _restored_stream_notes(plan)
-
-
-def _restored_stream_notes(plan: RestorePlan) -> Iterator[str]:
-    """Yield a warning for each stream that can skip messages after its restore, or that loses consumers by it."""
-    steps = {step.saved.key: step for step in plan.streams if step.action.changes}
-    for key, step in steps.items():
-        if _is_mirror_ahead_of_origin(step.saved, plan, steps):
-            yield f"Mirror {plan.label(key)} was saved ahead of its origin, and can skip new messages."
-        if lost_names := _unsaved_consumers(step):
-            yield f"Stream {plan.label(key)} loses consumers that are not in the backup: {', '.join(lost_names)}."
-
-
-def _is_mirror_ahead_of_origin(saved: SavedStream, plan: RestorePlan, steps: dict[Key, StreamDecision]) -> bool:
-    """Tell whether a stream is a mirror whose archive ends later than that of its origin, which ``steps`` restore."""
-    # for a stream that is not a mirror, this key matches no step
-    origin_key = plan.index.find(saved.account, saved.config.get("mirror") or {})
-    is_ahead = origin_key in steps and steps[origin_key].saved.last_seq < saved.last_seq
-    return bool(saved.archive) and is_ahead
-
-
-def _unsaved_consumers(step: StreamDecision) -> list[str]:
-    """Return the names of the existing stream's durable consumers that the backup does not have."""
-    if step.existing is None:
-        return []
-    saved_names = {consumer.name for consumer in step.saved.consumers}
-    durable_names = [consumer.name for consumer in step.existing.consumers if consumer.is_durable]
-    return [name for name in durable_names if name not in saved_names]
+    for step in plan.streams:
+        key = step.saved.key
+        if step.action.changes and key in situation.side_effects and key not in plan.mirrors:
+            yield f"Stream {plan.label(key)}: {situation.side_effects[key]}."

@@ -61,6 +61,8 @@ class RestoreSelection(Struct, frozen=True):
     streams: tuple[str, ...] = ()
     confirmed: frozenset[str] = frozenset()
     deleted_accounts: bool = False
+    is_loss_confirmed: bool = False
+    """the operator has typed the names to give up these streams altogether, which covers any side effect"""
 
 
 class AccountDecision(Struct, frozen=True):
@@ -81,7 +83,7 @@ class StreamDecision(Struct, frozen=True):
     reason: str = ""
     replicas: int = 0
     confirm_with: str = ""
-    """the word that the operator types to confirm the replacement of the existing stream"""
+    """the word that the operator types to confirm the replacement of the existing stream, or the side effects"""
     may_lack_data: bool = False
     """the existing stream has lost saved messages, or its counts cannot rule that out"""
 
@@ -159,7 +161,7 @@ class RestoreSituation(Struct, frozen=True):
     ``cluster`` is as observed, and ``streams`` are those that its servers report. ``jwts`` are those of the backup.
     ``deleted`` are the accounts that a resolver's directory records as deleted. ``refusal`` returns why the doctor
     cannot log in to an account of a cluster. ``lacks_data`` marks the streams that have lost saved data;
-    ``None`` means unknown.
+    ``None`` means unknown. ``side_effects`` says for a saved stream why its restore needs the typed name.
     """
 
     manifest: BackupManifest
@@ -172,6 +174,13 @@ class RestoreSituation(Struct, frozen=True):
     lacks_data: Mapping[Key, bool | None] = {}
     index: OriginIndex = OriginIndex()
     gaps: Mapping[Key, str] = {}
+    side_effects: Mapping[Key, str] = {}
+
+
+def oldest_version(cluster: Cluster) -> str:
+    """Return the version of the oldest server; empty if none is known."""
+    versions = [node.version.value for node in cluster.nodes if isinstance(node.version, Seen)]
+    return min(versions, key=release_numbers, default="")
 
 
 def backup_id(manifest: BackupManifest) -> str:
@@ -344,8 +353,7 @@ def make_plan(situation: RestoreSituation, selection: RestoreSelection) -> Resto
     cluster = situation.cluster
     account_keys, streams = select(manifest, selection)
     names = account_names(manifest)
-    versions = [node.version.value for node in cluster.nodes if isinstance(node.version, Seen)]
-    oldest_version = min(versions, key=release_numbers, default="")
+    version = oldest_version(cluster)
     is_same_cluster = is_saved_cluster(situation)
 
     account_steps = [_plan_account(situation, selection, key, is_same_cluster=is_same_cluster) for key in account_keys]
@@ -353,13 +361,17 @@ def make_plan(situation: RestoreSituation, selection: RestoreSelection) -> Resto
 
     # storage is allotted in this order, so Symphony's system buckets come first
     streams.sort(key=lambda stream: (not _is_system_bucket(stream), stream.key))
-    stream_steps = {stream.key: _plan_stream(situation, selection, stream) for stream in streams}
+    stream_steps = {}
+    for stream in streams:
+        step = _plan_stream(situation, selection, stream)
+        side_effects = "" if selection.is_loss_confirmed else situation.side_effects.get(stream.key, "")
+        stream_steps[stream.key] = _with_side_effects(step, side_effects)
     stream_steps = _apply_confirmations(stream_steps, names, selection.confirmed, situation.history)
     # on new nodes, Symphony has already created its buckets; the word ``RECREATED`` confirms replacing them all
     if not is_same_cluster and not selection.streams:
         is_confirmed = RECREATED in selection.confirmed
         stream_steps |= _plan_recreated_buckets(stream_steps, situation.history, is_confirmed=is_confirmed)
-    stream_steps = check_feasibility(situation, account_steps, future_cluster, stream_steps, oldest_version)
+    stream_steps = check_feasibility(situation, account_steps, future_cluster, stream_steps, version)
 
     return RestorePlan(
         backup=backup_id(manifest),
@@ -368,7 +380,7 @@ def make_plan(situation: RestoreSituation, selection: RestoreSelection) -> Resto
         streams=tuple(stream_steps.values()),
         followers=(),
         notes=(),
-        version=oldest_version,
+        version=version,
         omitted=_selected_omissions(situation, selection, account_keys),
         gaps=situation.gaps,
     )
@@ -530,6 +542,14 @@ def _plan_stream(situation: RestoreSituation, selection: RestoreSelection, saved
     return _plan_existing_stream(situation, saved, existing, is_selected_by_name=bool(selection.streams))
 
 
+def _with_side_effects(step: StreamDecision, side_effects: str) -> StreamDecision:
+    """Return a step that needs the typed name if it makes clients miss or repeat messages, and that says so."""
+    if not side_effects or step.action is RestoreAction.KEEP:
+        return step
+    reason = ". ".join(sentence for sentence in (step.reason, side_effects) if sentence)
+    return replace(step, action=RestoreAction.UNCONFIRMED, reason=reason)
+
+
 def _plan_existing_stream(
     situation: RestoreSituation, saved: SavedStream, existing: StreamRecord, *, is_selected_by_name: bool
 ) -> StreamDecision:
@@ -614,24 +634,30 @@ def _apply_confirmations(
 ) -> dict[Key, StreamDecision]:
     """Return the steps of a restore, updated for the replacements that the operator has confirmed with ``typed_words``.
 
-    Each step with an existing stream gets in ``confirm_with`` the word that confirms its replacement. That is the
+    Each step that can lose something gets in ``confirm_with`` the word that confirms it. That is the
     stream's name, or ``ACCOUNT/STREAM`` if several accounts have such a stream. The long form is always accepted,
-    with the account's name or its public key. A confirmed step gets the action ``REPLACE``.
+    with the account's name or its public key. A confirmed step gets the action ``REPLACE``, or ``RESTORE`` if its
+    stream is missing.
     """
     name_counts = _count_existing_names(steps)
 
     updated_steps = dict(steps)
     for key, step in steps.items():
         # an existing stream has the action RESTORE if an interrupted restore left it; it has no data of clients
-        if step.existing is None or step.action is RestoreAction.RESTORE:
+        if step.action is RestoreAction.RESTORE:
             continue
         account, stream_name = key
         qualified_name = f"{account_name_by_key[account]}/{stream_name}"
         confirm_with = stream_name if name_counts[stream_name] <= 1 else qualified_name
         accepted_words = (confirm_with, qualified_name, f"{account}/{stream_name}")
         is_confirmed = any(word in typed_words for word in accepted_words)
-        is_already_replaced = _was_replaced_by_interrupted_run(history, key, step.action, step.existing)
-        action = RestoreAction.REPLACE if is_confirmed and not is_already_replaced else step.action
+        action = step.action
+        if is_confirmed and step.existing is None:
+            action = RestoreAction.RESTORE
+        elif (
+            is_confirmed and step.existing and not _was_replaced_by_interrupted_run(history, key, action, step.existing)
+        ):
+            action = RestoreAction.REPLACE
         updated_steps[key] = replace(step, action=action, confirm_with=confirm_with)
     return updated_steps
 
@@ -653,7 +679,8 @@ def _count_existing_names(steps: Mapping[Key, StreamDecision]) -> Counter[str]:
     """
     name_counts = Counter[str]()
     for (_, stream_name), step in steps.items():
-        if step.existing and not _is_memory_mirror(step.existing):
+        is_missing_and_unconfirmed = step.existing is None and step.action is RestoreAction.UNCONFIRMED
+        if is_missing_and_unconfirmed or (step.existing and not _is_memory_mirror(step.existing)):
             name_counts[stream_name] += 1
     return name_counts
 

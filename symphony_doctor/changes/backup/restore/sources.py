@@ -41,7 +41,7 @@ class LastCopied(NamedTuple):
     """its header names the time at which the origin was created, as from NATS 2.15 on"""
 
 
-def _index_name(source: Mapping[str, Any]) -> tuple[str, str, str]:
+def index_name(source: Mapping[str, Any]) -> tuple[str, str, str]:
     """Return the fields by which the header of a message names a source (stream.go, ``composeIName``).
 
     An API prefix and a consumer's name appear as the same short hash that ``peer_id`` computes for servers.
@@ -59,8 +59,8 @@ def _index_name(source: Mapping[str, Any]) -> tuple[str, str, str]:
 
 def _source_states(info: StreamInfo) -> list[Config]:
     """Return the reported state of each source, in the order of the configuration; empty for an unreported one."""
-    states = {_index_name(state): state for state in info.sources}
-    return [states.get(_index_name(source), {}) for source in info.config.get("sources") or ()]
+    states = {index_name(state): state for state in info.sources}
+    return [states.get(index_name(source), {}) for source in info.config.get("sources") or ()]
 
 
 def _is_idle(state: Mapping[str, Any]) -> bool:
@@ -114,7 +114,7 @@ async def last_copied(client: JetStreamClient, stream: str, sources: Sequence[Co
     ``RequestFailed``.
     """
     info = await client.stream(stream)
-    source_ids = [_index_name(source) for source in sources]
+    source_ids = [index_name(source) for source in sources]
     last_by_source: dict[tuple[str, ...], LastCopied] = {}
     first_seq = max(1, info.state.first_seq)
     next_seq = info.state.last_seq
@@ -137,15 +137,18 @@ async def _read_source_headers(
     A source is identified by its origin, its filters and its destinations. Messages that are deleted, or that were not
     copied from a source, are omitted.
     """
-    copied_messages = []
-    for message in await for_each(partial(client.message, stream), sequences):
-        header = _SOURCE_HEADER.search(message.hdrs) if message else None
-        if header is None:
-            continue
-        origin, origin_seq, filters, destinations, creation_time = header.groups()
-        source_id = tuple(part.decode("utf-8", "replace") for part in (origin, filters, destinations))
-        copied_messages.append((source_id, LastCopied(int(origin_seq), bool(creation_time))))
-    return copied_messages
+    messages = await for_each(partial(client.message, stream), sequences)
+    return [copied for message in messages if message and (copied := copied_from(message.hdrs))]
+
+
+def copied_from(headers: bytes) -> tuple[tuple[str, ...], LastCopied] | None:
+    """Return the ``index_name`` of the source that the headers of a message name, and its sequence in the origin."""
+    header = _SOURCE_HEADER.search(headers)
+    if header is None:
+        return None
+    origin, origin_seq, filters, destinations, creation_time = header.groups()
+    source_id = tuple(part.decode("utf-8", "replace") for part in (origin, filters, destinations))
+    return source_id, LastCopied(int(origin_seq), bool(creation_time))
 
 
 def with_equivalent_filters(source: Config, start_time: str) -> Config:

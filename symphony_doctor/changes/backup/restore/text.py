@@ -250,8 +250,9 @@ class _Offers(Struct, frozen=True):
             yield "Further backups have other streams: see --json."
 
     def _list_unconfirmed(self, unconfirmed: Sequence[StreamDecision]) -> Iterator[str]:
-        """List the existing streams that are skipped. Those that Symphony has created again share one reason."""
-        yield f"Skip {plural(len(unconfirmed), 'existing stream')}:"
+        """List the streams that are skipped. Those that Symphony has created again share one reason."""
+        noun = "existing stream" if all(step.existing for step in unconfirmed) else "stream"
+        yield f"Skip {plural(len(unconfirmed), noun)}:"
         recreated = [step for step in unconfirmed if step.confirm_with == RECREATED]
         messages = sum(step.existing.messages for step in recreated if step.existing)
         shared_reason = f"They were created after the backup, and have {messages:,} messages"
@@ -273,11 +274,12 @@ class _Offers(Struct, frozen=True):
 
     def _offer_replacement(self, unconfirmed: Sequence[StreamDecision]) -> Iterator[str]:
         """Offer the command that confirms all replacements, including those that are confirmed already."""
-        actions = {RestoreAction.UNCONFIRMED, RestoreAction.REPLACE}
+        actions = {RestoreAction.UNCONFIRMED, RestoreAction.REPLACE, RestoreAction.RESTORE}
         words = [step.confirm_with for step in self.plan.streams if step.confirm_with and step.action in actions]
         options = " ".join(confirmation(word) for word in dict.fromkeys(words))
         noun = "streams" if len(unconfirmed) > 1 else "stream"
-        yield f"To save and then replace the whole {noun}, run:"
+        verb = "save and then replace" if any(step.existing for step in unconfirmed) else "accept that and restore"
+        yield f"To {verb} the whole {noun}, run:"
         yield f"  {rewrite_command(self.typed, self.backup, self.backup.folder)} {options}"
 
     def _commands(self, streams: Sequence[SavedStream], folder: Path, *options: str, verb: str = "") -> Iterator[str]:
