@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
-from msgspec.structs import replace
 from symphony_doctor.api import (
     AnyStep,
     BackupLocation,
@@ -96,7 +95,7 @@ def _start_or_rebuild(cluster: Cluster, down: list[Node]) -> tuple[Remedy, ...]:
     remedies = list(_start_remedies(cluster, intact or startable))
     if loading_names:
         remedies.append(wait_until_loaded(loading_names))
-    return _with_restart_as_fallback(together(*remedies))
+    return together(*remedies)
 
 
 def _nodes_with_intact_store(cluster: Cluster, nodes: list[Node]) -> list[Node]:
@@ -133,17 +132,6 @@ def _needs_repair_before_start(cluster: Cluster, node: Node) -> bool:
         or refused_system_account(node)
         or store_sharers(node, cluster.nodes)
     )
-
-
-def _with_restart_as_fallback(remedies: tuple[Remedy, ...]) -> tuple[Remedy, ...]:
-    """Return ``remedies``, with an alternative that restarts the hung servers which the first one tries to resume."""
-    steps = remedies[0].commands if remedies else ()
-    resumed_names = [step.node for step in steps if isinstance(step, Resume) and step.node]
-    if not resumed_names:
-        return remedies
-    condition = f"{verb(len(resumed_names), 'it still does', 'they still do')} not respond"
-    fallback = _restart_hung(resumed_names, condition=condition)
-    return *remedies, replace(fallback, is_alternative=True)
 
 
 def _start_remedies(cluster: Cluster, nodes: list[Node]) -> Iterator[Remedy]:
@@ -203,26 +191,13 @@ def _starts_and_restarts(cluster: Cluster, nodes: list[Node]) -> Iterator[Remedy
 
 
 def _revive(cluster: Cluster, hung: list[Node]) -> Remedy:
-    """Return the first remedy to try for servers that hang.
-
-    They are restarted if the other nodes have a quorum and nothing in their memory would be lost. Otherwise the remedy
-    sends SIGCONT through systemd, in case they are only suspended. For pods, the remedy is a restart on the condition
-    that the operator has tried `kill -CONT` in vain.
-    """
+    """Return the restart of servers that hang, unless the quorum needs them or their memory has the only copies."""
     names = [node.name for node in hung]
     has_quorum = sum(node.is_up for node in cluster.nodes) >= cluster.majority
     if has_quorum and not lost_with(cluster, Operation.RESTART, names):
         return restart(names, "it accepts connections but does not respond")
-    if any(isinstance(node.pod, Seen) for node in hung):
-        return _restart_hung(names, condition="`kill -CONT` does not resume the server")
-    return Remedy(
-        f"Resume Symphony on {listing(names, len(names))}, in case it is suspended (state T in `ps`)",
-        on_each(names, Resume(("systemctl", "kill", "--signal=CONT", Unit()), as_root=True)),
-    )
-
-
-def _restart_hung(names: list[str], *, condition: str) -> Remedy:
-    return replace(restart(names, condition=condition), costs=("Streams in memory can be lost",))
+    title = f"Resume Symphony on {listing(names, len(names))} with `fix`, because a restart can lose data in memory"
+    return Remedy(title, (Resume(tuple(names)),))
 
 
 def _fatal_lines(nodes: Iterable[Node]) -> dict[str, FatalLine]:

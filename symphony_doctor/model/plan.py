@@ -8,7 +8,6 @@ from typing import Final
 
 from msgspec import Struct
 
-from symphony_doctor.model import timing
 from symphony_doctor.model.action import ActionStep
 from symphony_doctor.model.command import Operation
 from symphony_doctor.model.finding import Causes
@@ -18,9 +17,6 @@ UNNUMBERED: Final = "STEP"
 
 ANY_FINDING: Final = ""
 """Stands for the ID of a finding where earlier attempts are listed by it, for the remedies that have done harm."""
-
-MAX_SUSPENSION_SECONDS: Final = 2 * timing.ELECTION
-"""How long an empty voter is suspended at most: for the elections, and as long again for resuming the other servers."""
 
 
 class Permit(StrEnum):

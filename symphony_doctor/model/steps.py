@@ -329,8 +329,10 @@ class Inspect(Run, frozen=True):
         return True
 
 
-class Resume(Run, frozen=True):
-    """A program that lets a suspended server go on. `fix` restarts a server that still hangs afterwards."""
+class Resume(RemedyStep, frozen=True):
+    """Let the hung servers of ``nodes`` go on, or else restart them. Only `fix` can do that in a safe order."""
+
+    nodes: tuple[str, ...]
 
 
 class ReadLog(RemedyStep, frozen=True):

@@ -49,6 +49,7 @@ from symphony_doctor.model.steps import (
     Pause,
     ReadLog,
     Restart,
+    Resume,
     Run,
     ScaleStream,
     Start,
@@ -290,6 +291,8 @@ class _CommandBuilder:
                 return (self._fix_replicas(),)
             case Doctor():
                 return (self._doctor(step),)
+            case Resume():
+                return (self._doctor(Doctor("fix", ("--restart",))),)
             case Run():
                 return self._run(step)
             case ReadLog():

@@ -5,25 +5,39 @@ from __future__ import annotations
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.command import Operation
 from symphony_doctor.model.lookup import hangs, reported_streams
+from symphony_doctor.model.raft import peer_id
+from symphony_doctor.safety.node_store import StreamKey
 from symphony_doctor.safety.only_copies import OnlyCopy, lost_with
+from symphony_doctor.safety.prediction import Prediction
 
 
-def empty_voters(cluster: Cluster) -> list[str]:
-    """Return the running servers that must not vote until the hung ones have elected their leaders.
+def contested_data(cluster: Cluster) -> list[OnlyCopy]:
+    """Return the data in memory that the wrong one of several hung servers could win an election for.
 
     A server that has restarted has empty replicas in memory, which vote for any candidate. So a resumed replica that is
     behind can win against the one that has all acknowledged messages, and remove those.
-
-    The list is empty unless the hung servers can elect a leader alone. The others then have no quorum to lose.
     """
     hung = [node.name for node in cluster.nodes if hangs(node)]
-    if len(hung) < cluster.majority:
+    if len(hung) <= 1:
         return []
-    losses = lost_with(cluster, Operation.RESTART, hung)
-    shares_stream_with_running_server = any(isinstance(loss, OnlyCopy) and loss.may_survive for loss in losses)
-    if not shares_stream_with_running_server:
-        return []
-    return [node.name for node in cluster.nodes if node.is_up and not _is_known_to_have_kept_its_memory(node)]
+    return [loss for loss in lost_with(cluster, Operation.RESTART, hung) if isinstance(loss, OnlyCopy)]
+
+
+def empty_voters(cluster: Cluster) -> list[str]:
+    """Return the running servers that have a replica of a contested stream, and may have lost its messages."""
+    assignments = Prediction(cluster).assignments or {}
+    streams = {StreamKey(loss.account, loss.stream) for loss in contested_data(cluster) if loss.may_survive}
+    peers: set[str] = set()
+    for key in streams & assignments.keys():
+        peers.update(assignments[key].peers)
+
+    voters = []
+    for node in cluster.nodes:
+        reported = {StreamKey(state.account, state.config.name) for state in reported_streams(node)}
+        has_replica = peer_id(node.peer_name) in peers or not streams.isdisjoint(reported)
+        if node.is_up and has_replica and not _is_known_to_have_kept_its_memory(node):
+            voters.append(node.name)
+    return voters
 
 
 def _is_known_to_have_kept_its_memory(node: Node) -> bool:

@@ -209,15 +209,18 @@ class DataPlacement:
     def _lost_with_hung_servers(self, nodes: list[Node]) -> Iterator[OnlyCopy]:
         """Yield the streams and consumer positions in the memory of hung servers that their restart can lose.
 
-        A stream is safe only if a majority of its replicas runs elsewhere. A minority may lack acknowledged
-        messages, and the restarted replicas, which are empty, can outvote it.
+        A stream is safe only if a running server is seen to lead it. Otherwise the running replicas may lack
+        acknowledged messages, and the restarted ones, which are empty, can elect one of them.
         """
         hung_peers = frozenset(self._peer_ids[node.name] for node in nodes)
         for assignment in self._memory_assignments():
             running_peers = set(assignment.peers) - self._peers_down
             is_on_hung_server = not hung_peers.isdisjoint(assignment.peers)
             has_running_majority = len(running_peers) > assignment.replicas // 2
-            if is_on_hung_server and not has_running_majority:
+            stream = self._cluster.stream(assignment.account, assignment.stream)
+            leader = stream.state.leader if stream and stream.state else None
+            has_running_leader = bool(leader and peer_id(leader) in running_peers)
+            if is_on_hung_server and not (has_running_majority and has_running_leader):
                 for copy in _lost_assignment(assignment):
                     yield replace(copy, may_survive=bool(running_peers))
         yield from self._positions_only_in_hung_memory(hung_peers)

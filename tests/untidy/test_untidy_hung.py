@@ -10,7 +10,6 @@ from pathlib import Path
 
 import pytest
 
-from symphony_doctor.lab import control
 from tests.hosts.repairing import offered_fix
 from tests.support.program import lab_service
 from tests.support.servers import MIDDLE, NEWEST, OLDEST, last_patch_of, server_of
@@ -69,13 +68,10 @@ def test_a_restarted_server_does_not_elect_the_suspended_one_that_is_behind(tmp_
             repairing.expect_missed_acknowledgements(one)
             processes = [one.lab.node(name).pid for name in HUNG]
 
-            async def both_resumptions() -> None:
-                while any(_is_suspended(one, name) for name in HUNG):  # noqa: ASYNC110 - another process
-                    await asyncio.sleep(0.01)
+            async def first_resumption() -> None:
+                while all(_is_suspended(one, name) for name in HUNG):  # noqa: ASYNC110 - another process
+                    await asyncio.sleep(0.001)
                 assert _is_suspended(one, "node1")
-
-            async def complaint_about_suspension() -> str | None:
-                return "node1 is still suspended" if _is_suspended(one, "node1") else None
 
             async with clients.busy(one):
                 os.kill(one.lab.node(behind).pid, signal.SIGSTOP)
@@ -84,12 +80,15 @@ def test_a_restarted_server_does_not_elect_the_suspended_one_that_is_behind(tmp_
                 # not killed: the servers would then lose the streams that were just moved there (docs/limits.md)
                 await one.lab.restart_node("node1")
 
-                resumption = asyncio.create_task(both_resumptions())
+                resumption = asyncio.create_task(first_resumption())
                 first = await commands.run(command, stop_when=(lambda: resumption) if is_killed else None)
                 assert "node1 is suspended" in first.output
                 await resumption
                 assert first.status == (-signal.SIGKILL if is_killed else 0)
-                await control.until(complaint_about_suspension, within=90)
+                if is_killed:
+                    assert _is_suspended(one, "node1")
+                    done = await commands.run(command)
+                    assert done.status == 0, done.output
                 await clients.until_acknowledged(one)
             assert [one.lab.node(name).pid for name in HUNG] == processes
             assert await audit.after_change(one) == []

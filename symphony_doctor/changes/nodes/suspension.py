@@ -2,76 +2,57 @@
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack, asynccontextmanager, suppress
-from typing import Final
+import time
+from typing import Final, NamedTuple
 
 from symphony_doctor.changes.nodes.shell import NodeFailed, NodeShell
 
-_RESPONSE_SECONDS: Final = 15.0
-
-_SERVERS: Final = r"""
-servers() {
-  for file in $(grep -lsE "^[0-9]+ \((symphony|nats-server)\) $2 " /proc/[0-9]*/stat); do
-    process=${file%/stat}
-    if [ "$process/cwd" -ef "$1" ]; then echo "${process#/proc/}"; fi
-  done
-}
+_FIND: Final = r"""
+for file in $(grep -lsE "^[0-9]+ \((symphony|nats-server)\) [RSDT] " /proc/[0-9]*/stat); do
+  if [ "${file%/stat}/cwd" -ef "$1" ]; then cat "$file" /proc/uptime; fi
+done
 """
-"""Defines a function that prints the PIDs of the servers that work in the directory $1, and are in the state $2."""
+"""Prints the status line of each server that works in the directory $1, followed by the uptime of the host."""
 
-_RESUME: Final = (
-    _SERVERS
-    + r"""
-for pid in $(servers "$1" T); do if kill -CONT "$pid"; then echo resumed; fi; done
-"""
-)
-"""Continues the suspended servers that work in the directory $1."""
+_SUSPEND: Final = 'kill -STOP "$2"'
+_RESUME: Final = 'kill -CONT "$2" && echo resumed'
 
-_SUSPEND: Final = (
-    _SERVERS
-    + r"""
-pids=$(servers "$1" '[RSD]' | grep -vx 1) && command -v timeout >/dev/null || exit 0
-trap 'kill -CONT $pids' EXIT
-trap exit HUP INT PIPE TERM
-kill -STOP $pids && echo suspended && timeout "$2" sh -c 'read -r line || exec sleep "$0"' "$2"
-"""
-)
-"""Suspends the servers that work in the directory $1 until a line arrives, at most for $2 seconds.
-
-The first process of a container is left out, because it ignores this signal from inside the container.
-"""
+_START_TIME_FIELD: Final = 21
+_TICKS_PER_SECOND: Final = 100
+"""USER_HZ, the unit of the times in /proc/PID/stat."""
 
 
-async def resume(shell: NodeShell) -> bool:
-    """Let the server of a node go on if a signal has suspended it, as Ctrl-Z does. Return whether that was so."""
+class ServerProcess(NamedTuple):
+    """The process of a node's server. ``started_at`` is on this machine's monotonic clock, so that hosts compare."""
+
+    shell: NodeShell
+    pid: str
+    is_suspended: bool
+    started_at: float
+
+    @property
+    def can_be_suspended(self) -> bool:
+        """Tell whether it obeys the signal. The first process of a container ignores one from inside."""
+        return self.pid != "1"
+
+    async def suspend(self) -> None:
+        """Suspend it until it is resumed, however the doctor ends. Raises ``NodeFailed``."""
+        await self.shell.run(_SUSPEND, self.shell.data_path("."), self.pid, what="suspend its server")
+
+    async def resume(self) -> None:
+        """Let it go on. Raises ``NodeFailed``."""
+        await self.shell.run(_RESUME, self.shell.data_path("."), self.pid, what="resume its server")
+
+
+async def find_server(shell: NodeShell) -> ServerProcess | None:
+    """Return the process of a node's server; ``None`` unless exactly one works in the node's directory."""
     try:
-        return bool(await shell.run(_RESUME, shell.data_path("."), what="resume its server"))
+        output = await shell.run(_FIND, shell.data_path("."), what="find its server")
     except NodeFailed:
-        return False
-
-
-@asynccontextmanager
-async def suspended(shell: NodeShell, max_seconds: float) -> AsyncIterator[bool]:
-    """Try to suspend the server of a node until the block ends. Yield whether it is suspended.
-
-    The node's host resumes the server after ``max_seconds``, even if the doctor is killed.
-    """
-    async with AsyncExitStack() as stack:
-        first_line = b""
-        with suppress(NodeFailed, TimeoutError):
-            script = await stack.enter_async_context(shell.started(_SUSPEND, shell.data_path("."), f"{max_seconds:g}"))
-            stack.push_async_callback(_end_suspension, script)
-            if script.stdout is not None:
-                async with asyncio.timeout(_RESPONSE_SECONDS):
-                    await shell.skip_login_output(script.stdout)
-                    first_line = await script.stdout.readline()
-        yield bool(first_line)
-
-
-async def _end_suspension(script: asyncio.subprocess.Process) -> None:
-    """Send the line that the script waits for, and let it end. A killed script would not resume the server."""
-    with suppress(TimeoutError):
-        async with asyncio.timeout(_RESPONSE_SECONDS):
-            await script.communicate(b"\n")
+        return None
+    lines = output.decode().splitlines()
+    if len(lines) != len(("stat", "uptime")):
+        return None
+    status, uptime = (line.split() for line in lines)
+    age = float(uptime[0]) - int(status[_START_TIME_FIELD]) / _TICKS_PER_SECOND
+    return ServerProcess(shell, status[0], status[2] == "T", time.monotonic() - age)

@@ -10,7 +10,7 @@ from symphony_doctor.model.blocks import block_lines, blocks_of
 from symphony_doctor.model.command import Command, Operation, shell_line
 from symphony_doctor.model.finding import Risk, Severity
 from symphony_doctor.model.lookup import by_key
-from symphony_doctor.model.plan import MAX_SUSPENSION_SECONDS, PlannedRestart, PlannedStep, RefusedStep, StepOutcome
+from symphony_doctor.model.plan import PlannedRestart, PlannedStep, RefusedStep, StepOutcome
 from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.model.steps import AnyStep
 from symphony_doctor.model.words import join_names, wrap_line
@@ -78,8 +78,8 @@ def restart_lines(restart: PlannedRestart) -> list[str]:
         lines.append("a suspended process is resumed instead. A restart needs a confirmation, because it")
         lines += (f"loses {one_line(loss)}" for loss in restart.losses_unless_resumed)
     for voter in restart.empty_voters:
-        suspension = f"{one_line(voter)} is suspended for up to {MAX_SUSPENSION_SECONDS:g} s"
-        lines.append(f"during a resumption, {suspension}, so that no empty replica votes. Its clients wait")
+        suspension = f"{one_line(voter)} is suspended during the elections of resumed servers"
+        lines.append(f"{suspension}, so that no empty replica votes. Its clients wait")
     lines += (f"cost:  {one_line(consequence)}" for consequence in restart.consequences)
     if restart.refusal:
         lines.append(f"only once this is resolved: {one_line(restart.refusal)}")

@@ -526,7 +526,7 @@ class Planner:
             losses_unless_resumed=terms.lost_unless_resumed,
             # the effects of a stalled Kubernetes rollout, which continues once this node is back
             consequences=rollout_after_start(self._gate.cluster, name),
-            empty_voters=tuple(voter for voter in voters if voter in self._shells),
+            empty_voters=tuple(voters),
         )
 
     def _restart_terms(

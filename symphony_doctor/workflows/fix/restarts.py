@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Collection, Iterable, Iterator, Sequence
-from contextlib import AsyncExitStack
 from itertools import chain
 from typing import Final
 
-from symphony_doctor.changes.nodes.suspension import resume, suspended
+from symphony_doctor.changes.nodes.suspension import find_server
 from symphony_doctor.changes.repairs.plan import first_remedy
 from symphony_doctor.changes.session.restarter import Restarter, RestartFailed
 from symphony_doctor.changes.session.runner.step import ChangeStep, ChecklistLine, StepKey
@@ -21,7 +20,7 @@ from symphony_doctor.model.command import Operation, confirmation
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.lookup import hangs, node_of
 from symphony_doctor.model.offers import node_options
-from symphony_doctor.model.plan import MAX_SUSPENSION_SECONDS, PlannedRestart, PlannedStep, StepOutcome, StepVerdict
+from symphony_doctor.model.plan import PlannedRestart, PlannedStep, StepOutcome, StepVerdict
 from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.model.stateful_sets import pod_awaited_before
 from symphony_doctor.model.steps import AnyStep, OkToStop, Resume, Wait
@@ -29,6 +28,7 @@ from symphony_doctor.model.words import join_names
 from symphony_doctor.output.reports._words import listing
 from symphony_doctor.output.reports.plan import restart_title
 from symphony_doctor.remedies.containers import pod_of
+from symphony_doctor.safety.empty_voters import contested_data
 from symphony_doctor.safety.gate import AcceptedRisks, Gate
 from symphony_doctor.safety.lost_machines import has_lost_store, peers_to_start_first
 from symphony_doctor.safety.only_copies import OnlyCopy, lost_with
@@ -117,9 +117,11 @@ def restarts_of(steps: Iterable[AnyStep]) -> dict[str, Operation]:
     for step in steps:
         if _is_restart_after_inspection(step, inspected):
             break
-        operation = _start_or_restart_of(step)
-        if operation is not None and step.node is not None:
-            operations[step.node] = operation
+        if isinstance(step, Resume):
+            # a restart begins with the attempt to resume
+            operations |= dict.fromkeys(step.nodes, Operation.RESTART)
+        elif step.operation in {Operation.START, Operation.RESTART} and step.node is not None:
+            operations[step.node] = step.operation
         elif step.only_reads:
             inspected.add(step.node)
         elif not isinstance(step, Wait | OkToStop):
@@ -134,16 +136,6 @@ def _is_restart_after_inspection(step: AnyStep, inspected: set[str | None]) -> b
     """
     follows_inspection = step.node in inspected or None in inspected
     return step.operation is Operation.RESTART and follows_inspection
-
-
-def _start_or_restart_of(step: AnyStep) -> Operation | None:
-    """Return whether a step starts or restarts its node; ``None`` if it does neither.
-
-    Resuming a node counts as a restart, because a restart begins with the attempt to resume.
-    """
-    if step.operation in {Operation.START, Operation.RESTART}:
-        return step.operation
-    return Operation.RESTART if isinstance(step, Resume) else None
 
 
 def nodes_without_data(cluster: Cluster) -> set[str]:
@@ -256,7 +248,7 @@ class ResumeServers(ChangeStep):
     async def apply(self, change: ConfirmedChange) -> Sequence[ChecklistLine]:
         """Resume the suspended processes. The others get no line, because their restart follows."""
         session = change.session
-        resumed = await self._resume_without_empty_voters(session)
+        resumed = await self._resume_oldest_first(session)
         self._restarts.restarted.update(resumed)
         if resumed:
             # its routes and its leaders are gone, which would look like reasons for a restart
@@ -264,23 +256,37 @@ class ResumeServers(ChangeStep):
             await session.wait_for(lambda report: due_restarts(report, ()).keys().isdisjoint(resumed), timing.ELECTION)
         return [ChecklistLine(restart_keys(name), f"Resume the suspended process of {name}") for name in resumed]
 
-    async def _resume_without_empty_voters(self, session: ChangeSession) -> list[str]:
-        """Resume the servers, and keep the empty voters of the plan out of their elections. Return the resumed ones."""
-        voters = set(chain.from_iterable(restart.empty_voters for restart in self._restarts.confirmed))
-        suspended_voters = []
-        async with AsyncExitStack() as suspensions:
-            for voter in sorted(voters):
-                if await suspensions.enter_async_context(suspended(session.shells[voter], MAX_SUSPENSION_SECONDS)):
-                    suspended_voters.append(voter)
-                else:
-                    session.dialogue.warn(f"{voter} cannot be suspended. Streams in memory may lose recent messages")
-            # all at once, because a server that goes on alone wins with any other vote
-            results = await asyncio.gather(*(resume(session.shells[name]) for name in self._names))
-            resumed = [name for name, is_resumed in zip(self._names, results, strict=True) if is_resumed]
-            if suspended_voters and len(resumed) >= session.cluster.majority:
-                async with session.dialogue.waiting(f"for the elections without {listing(suspended_voters)}"):
+    async def _resume_oldest_first(self, session: ChangeSession) -> list[str]:
+        """Resume the suspended servers, so that no empty replica decides an election. Return their names.
+
+        A server with empty replicas has started after those with the messages. So the running servers that may be empty
+        are suspended too, and all go on in the order of their starts, each after the elections of the older ones.
+        Nothing goes on by itself: an interruption leaves the younger servers suspended, and the next call finds them.
+        """
+        voters = sorted(set(chain.from_iterable(restart.empty_voters for restart in self._restarts.confirmed)))
+        names = [name for name in (*self._names, *voters) if name in session.shells]
+        found = dict(zip(names, await asyncio.gather(*(find_server(session.shells[n]) for n in names)), strict=True))
+        waiting = {name: server for name, server in found.items() if server and server.is_suspended}
+        if not waiting:
+            return []
+
+        contested = [loss.words for loss in contested_data(session.cluster)]
+        if contested:
+            waiting |= {name: server for name in voters if (server := found.get(name)) and server.can_be_suspended}
+            _confirm_uncontrolled_votes(session, waiting, voters, contested)
+
+        running = {node.name for node in session.cluster.nodes if node.is_up} - waiting.keys()
+        order = sorted(waiting, key=lambda name: waiting[name].started_at)
+        for server in waiting.values():
+            if not server.is_suspended:
+                await server.suspend()
+        for name in order:
+            if contested and name != order[0] and len(running) > 1:
+                async with session.dialogue.waiting(f"for the elections without {name}"):
                     await asyncio.sleep(timing.ELECTION)
-        return resumed
+            await waiting[name].resume()
+            running.add(name)
+        return [name for name in self._names if name in waiting]
 
 
 class RestartForRepair(ChangeStep):
@@ -346,13 +352,24 @@ def _memory_of_hung_server(cluster: Cluster, name: str, operation: Operation) ->
     return [loss.words for loss in lost_with(cluster, operation, (name,)) if isinstance(loss, OnlyCopy)]
 
 
-def _confirms_loss(session: ChangeSession, name: str, losses: list[str]) -> bool:
-    """Ask for the name of a node that still hangs. The plan could not know that it cannot be resumed."""
-    title = f"{name} cannot be resumed. Its restart loses {join_names(losses)}"
+def _confirms_loss(session: ChangeSession, name: str, title: str) -> bool:
+    """Ask for the name of a node whose server obeys no signal, which the plan could not know."""
     if name in session.options.confirmed or session.dialogue.agrees_to_loss(title, name):
         return True
     session.dialogue.warn(f"{title}. To confirm it, use {confirmation(name)}")
     return False
+
+
+def _confirm_uncontrolled_votes(
+    session: ChangeSession, controlled: Collection[str], voters: Collection[str], contested: list[str]
+) -> None:
+    """Ask for the name of each server that cannot take its turn in a resumption. Raises ``RestartFailed``."""
+    hung = [node.name for node in session.cluster.nodes if hangs(node)]
+    for name in (*hung, *voters):
+        obstacle = f"{name} cannot be {'resumed' if name in hung else 'suspended'}"
+        title = f"{obstacle}. The elections of the others can lose {join_names(contested)}"
+        if name not in controlled and not _confirms_loss(session, name, title):
+            raise RestartFailed(f"{obstacle}, so no server was resumed")
 
 
 def _accepted_risks(
@@ -363,8 +380,10 @@ def _accepted_risks(
     Return ``None`` if its server hangs, and the user does not confirm the loss of its memory.
     """
     losses = _memory_of_hung_server(session.cluster, name, operation)
-    if losses and not _confirms_loss(session, name, losses):
-        return None
+    if losses:
+        title = f"{name} cannot be resumed. Its restart loses {join_names(losses)}"
+        if not _confirms_loss(session, name, title):
+            return None
     planned = [restart for restart in confirmed if restart.node == name]
     pauses = session.options.allow_pause or any(restart.costs for restart in planned)
     return AcceptedRisks(pauses=pauses, lost_items=frozenset(losses).union(*(restart.losses for restart in planned)))

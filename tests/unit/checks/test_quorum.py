@@ -9,7 +9,7 @@ from symphony_doctor.changes.session.restarter import operation_for
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Operation
 from symphony_doctor.model.evidence import EvidenceState, Missing, Seen
-from symphony_doctor.model.finding import Risk, Severity
+from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.instance import Instance
 from symphony_doctor.model.jetstream import Assignment, MetaStore, MetaView, Replica
 from symphony_doctor.model.raft import peer_id
@@ -210,11 +210,10 @@ def hanging(*names):
 
 
 def test_servers_that_the_quorum_needs_are_resumed_before_any_restart():
-    resume, restart, *_ = only("QU001", hanging("node1", "node2")).remedies
-    assert (resume.risk, resume.lines[0]) == (Risk.SAFE, "sudo systemctl kill --signal=CONT symphony")
+    resume, *others = only("QU001", hanging("node1", "node2")).remedies
+    assert [line.split()[:3] for line in resume.lines] == [["symphony-doctor", "fix", "--restart"]]
     assert restarts_of(resume.procedure) == {"node1": Operation.RESTART, "node2": Operation.RESTART}
-    assert restart.condition == "they still do not respond"
-    assert "Streams in memory can be lost" in restart.costs
+    assert not any(restarts_of(remedy.procedure) for remedy in others)
 
 
 def test_a_server_that_hangs_is_restarted_if_that_loses_nothing():

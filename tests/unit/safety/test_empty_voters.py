@@ -5,16 +5,18 @@ from __future__ import annotations
 import asyncio
 import shutil
 import subprocess
+import time
 from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
 
-from symphony_doctor.api import NOT_ASKED, Cluster, Seen
+from symphony_doctor.api import NOT_ASKED, Cluster, Operation, Seen
 from symphony_doctor.changes.nodes.shell import NodeShell
-from symphony_doctor.changes.nodes.suspension import suspended
+from symphony_doctor.changes.nodes.suspension import find_server
 from symphony_doctor.lab import control
-from symphony_doctor.safety.empty_voters import empty_voters
+from symphony_doctor.safety.empty_voters import contested_data, empty_voters
+from symphony_doctor.safety.only_copies import lost_with
 from symphony_doctor.sources.request import NodeDirectory
 from symphony_doctor.testing import changed, healthy
 from tests.unit.held_streams import NODES, cache, holding, stream
@@ -45,6 +47,23 @@ def test_other_servers_may_vote(cluster):
     assert empty_voters(cluster) == []
 
 
+def test_the_order_matters_only_if_several_servers_hang():
+    cluster = with_absent(cache(100), "node2", "node3")
+    assert [loss.stream for loss in contested_data(cluster)] == ["CACHE"]
+    assert contested_data(with_absent(cache(100), "node3")) == []
+
+
+@pytest.mark.parametrize(("leader", "lost"), [("node1", []), ("node3", ["CACHE"]), (None, ["CACHE"])])
+def test_a_hung_replica_counts_as_the_only_copy_until_a_running_server_leads(leader, lost):
+    cluster = with_absent(cache(100), "node3")
+    for node in cluster.nodes[:2]:
+        states = tuple(replace(state, leader=leader) for state in node.jetstream.get().streams)
+        streams = tuple(replace(held, state=replace(held.state, leader=leader)) for held in node.streams.get())
+        jetstream = Seen(replace(node.jetstream.get(), streams=states), "JSZ")
+        cluster = changed(cluster, node.name, jetstream=jetstream, streams=Seen(streams, "JSZ"))
+    assert [loss.stream for loss in lost_with(cluster, Operation.RESTART, ["node3"])] == lost
+
+
 @pytest.fixture
 def shell(tmp_path):
     (tmp_path / "node1").mkdir()
@@ -70,31 +89,21 @@ async def until_state(pid: int, state: str) -> None:
     await control.until(complaint, within=30)
 
 
-def test_a_server_goes_on_after_a_block_that_fails(shell, server):
-    async def fail_during_suspension() -> None:
-        async with suspended(shell, 600) as is_suspended:
-            assert is_suspended
-            await until_state(server, "T")
-            raise TimeoutError
-
-    with pytest.raises(TimeoutError):
-        asyncio.run(fail_during_suspension())
-    asyncio.run(until_state(server, "S"))
-
-
-def test_a_server_goes_on_by_itself_if_the_block_does_not_end(shell, server):
+def test_a_server_stays_suspended_until_it_is_resumed(shell, server):
     async def scenario() -> None:
-        async with suspended(shell, 0.2) as is_suspended:
-            assert is_suspended
-            await until_state(server, "S")
+        running = await find_server(shell)
+        assert (running.pid, running.is_suspended) == (str(server), False)
+        assert 0 <= time.monotonic() - running.started_at < 60
+        await running.suspend()
+        await until_state(server, "T")
+        suspended = await find_server(shell)
+        assert suspended.is_suspended
+        await suspended.resume()
+        await until_state(server, "S")
 
     asyncio.run(scenario())
 
 
-def test_the_server_of_another_directory_is_not_suspended(tmp_path, server):
-    async def scenario() -> None:
-        async with suspended(NodeShell("node2", NodeDirectory(tmp_path), {"PATH": "/usr/bin:/bin"}, ""), 600) as result:
-            assert not result
-            await until_state(server, "S")
-
-    asyncio.run(scenario())
+def test_the_server_of_another_directory_is_not_found(tmp_path, server):
+    other = NodeShell("node2", NodeDirectory(tmp_path), {"PATH": "/usr/bin:/bin"}, "")
+    assert asyncio.run(find_server(other)) is None
