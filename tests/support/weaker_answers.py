@@ -49,7 +49,7 @@ class _Run:
         with (
             patch.object(second_sample, "gather", gather_once),
             patch.object(second_sample.Sampler, "_pause", do_not_wait),
-            patch.object(login, "wait_for_turn", do_not_wait),
+            patch.object(login, "wait_for_logout", do_not_wait),
             patch.object(inquiry, "_LOADING", 0.0),
             patch.object(Client, "request", self._dropping(Client.request)),
             patch.object(Client, "trace", self._dropping(Client.trace)),

@@ -26,10 +26,10 @@ from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.discovery.container import AddressMap
 from symphony_doctor.sources.host.proxy_processes import served_here
 from symphony_doctor.sources.kubernetes.port_forward import forward_ports
-from symphony_doctor.sources.nats.connection import wait_for_turn
 from symphony_doctor.sources.nats.credentials import Credentials, Tls
 from symphony_doctor.sources.nats.finder import timeout_for_guess
 from symphony_doctor.sources.nats.info import greet
+from symphony_doctor.sources.nats.tenants import may_reach_limit, wait_for_logout
 from symphony_doctor.sources.observation import Address
 from symphony_doctor.sources.path_targets import ClientTarget, find_targets
 from symphony_doctor.sources.remote.container_host import ContainerHost
@@ -140,6 +140,8 @@ class Logins:
         self._seconds = seconds
         self._stack = stack
         self._node_names_by_id = _node_names_by_server_id(cluster)
+        self.may_reach_limit = may_reach_limit(user, (account.token for account in cluster.accounts))
+        """simultaneous logins could exceed the account's limit of connections"""
 
     async def to_node(self, node: Node) -> tuple[ProbeClient, Client | None]:
         """Log in to a node, and return the result with the client, or with ``None`` after a failure.
@@ -151,6 +153,7 @@ class Logins:
         if known_failure is not None:
             return ProbeClient(node.name, login=known_failure), None
 
+        await wait_for_logout(self._user)
         # this result stands if the node has no address of its own, and no advertised one leads to it
         failed_login = ProbeStep(
             failure=Missing.of(Reason.NO_CONNECTION, detail="its client address is unknown; use --server")
@@ -182,6 +185,7 @@ class Logins:
         # the blocker is a known reason why this address cannot be tested from here
         if target.blocker is not None:
             return replace(result, login=ProbeStep(failure=target.blocker)), None
+        await wait_for_logout(self._user)
         origin = target.page.origin if target.page is not None else None
         channel = Channel(target.endpoint, public_context(self._tls), origin, target.address)
         self._stack.callback(channel.close)
@@ -250,10 +254,8 @@ class Logins:
     ) -> tuple[ProbeClient, Client | None]:
         """Log in on an open channel. Return ``result`` with the outcome, and the client or ``None`` after a failure.
 
-        The reported time is ``connect_seconds`` plus that of the login itself, without the wait for the account's turn.
+        The reported time is ``connect_seconds`` plus that of the login itself.
         """
-        # logins of one account are spaced out, because simultaneous ones can exceed its limit on connections
-        await wait_for_turn(self._user)
         began = time.perf_counter()
         try:
             await channel.log_in(self._user, Deadline.after(self._seconds), headers=True, no_responders=True)

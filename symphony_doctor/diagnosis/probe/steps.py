@@ -4,17 +4,23 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
+from contextlib import suppress
 from functools import partial
 from itertools import product
 
+import msgspec
 from msgspec.structs import replace
 
 from symphony_doctor.diagnosis.probe.bucket import TemporaryBucket
-from symphony_doctor.diagnosis.probe.client import Client, StepError
+from symphony_doctor.diagnosis.probe.client import Client, Message, StepError
 from symphony_doctor.diagnosis.probe.login import Logins
+from symphony_doctor.formats.position import NOT_JSON
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Missing, Reason
 from symphony_doctor.model.probe import NOT_TRIED, ProbeClient, ProbeStep
+from symphony_doctor.sources.nats.monitoring import Envelope
+from symphony_doctor.sources.nats.own_users import STATZ
+from symphony_doctor.sources.nats.tenants import COUNTING_SECONDS
 from symphony_doctor.sources.path_targets import ClientTarget
 from symphony_doctor.sources.progress import ProgressControl
 
@@ -30,6 +36,8 @@ class Prober:
     ) -> None:
         """Prepare one client for each node, followed by one for each of the public ``addresses``."""
         self._bucket = bucket
+        self._may_reach_limit = logins.may_reach_limit
+        self._running_servers = sum(node.is_up for node in cluster.nodes)
         self._results = [ProbeClient(node.name) for node in cluster.nodes]
         self._results += [ProbeClient(address.endpoint.url, is_public=True) for address in addresses]
         self._logins: list[Callable[[], Awaitable[tuple[ProbeClient, Client | None]]]] = [
@@ -60,8 +68,11 @@ class Prober:
             self._results[index], client = await self._logins[index]()
             if client is not None:
                 self._clients[index] = client
+                if self._may_reach_limit:
+                    await _wait_until_counted(client, self._running_servers)
 
-        await _in_turn(map(log_in, range(len(self._logins))), _LOGIN_PATIENCE_SECONDS)
+        patience = None if self._may_reach_limit else _LOGIN_PATIENCE_SECONDS
+        await _in_turn(map(log_in, range(len(self._logins))), patience)
         # logins can end in any order
         self._clients = dict(sorted(self._clients.items()))
         if self._bucket is not None:
@@ -119,7 +130,22 @@ class Prober:
         return self._clients[max(self._clients, key=rank)]
 
 
-async def _in_turn(steps: Iterable[Coroutine[None, None, None]], patience: float) -> None:
+async def _wait_until_counted(client: Client, server_count: int) -> None:
+    """Wait until the servers have learned of a login. A request follows that news through the routes."""
+    senders: set[str] = set()
+
+    def have_all_responded(reply: Message) -> bool:
+        with suppress(*NOT_JSON):
+            senders.add(msgspec.json.decode(reply.data, type=Envelope[object]).server.id)
+        return len(senders) >= server_count
+
+    try:
+        await client.request(STATZ, is_final=have_all_responded)
+    except StepError:
+        await asyncio.sleep(COUNTING_SECONDS)
+
+
+async def _in_turn(steps: Iterable[Coroutine[None, None, None]], patience: float | None) -> None:
     """Begin each step when the one before has ended, or after ``patience`` seconds.
 
     So a time is the cluster's and not that of the doctor's other steps, and timeouts do not add up.

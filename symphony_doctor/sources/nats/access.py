@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Coroutine, Iterable, Sequence
+from contextlib import AsyncExitStack
 from functools import partial
 from typing import Any, NamedTuple
 
@@ -24,6 +25,7 @@ from symphony_doctor.sources.nats.extensions import ping_extensions
 from symphony_doctor.sources.nats.finder import ServerFinder
 from symphony_doctor.sources.nats.refusals import refused_logins
 from symphony_doctor.sources.nats.services import cluster_info
+from symphony_doctor.sources.nats.tenants import as_one_client
 from symphony_doctor.sources.observation import (
     ExtensionAnswers,
     NodeFiles,
@@ -84,7 +86,12 @@ class ServerQuery(Struct, frozen=True):
         """
         if not self._system_candidates(users):
             self.find_more_servers()
-        async with TaskGroup() as tasks:
+        async with AsyncExitStack() as connections, TaskGroup() as tasks:
+            users = replace(
+                users,
+                given=await self._as_single_clients(users.given, connections),
+                owners=await self._as_single_clients(users.owners, connections),
+            )
             symphony_users = [users.symphony] if users.symphony is not None else []
             # this query does not depend on the system account, so it runs meanwhile
             early_service_query = tasks.begin("service", self._query_cluster_info(symphony_users))
@@ -105,6 +112,20 @@ class ServerQuery(Struct, frozen=True):
             for further_observations in await asyncio.gather(early_service_query, *query_tasks):
                 observations += further_observations
         return observations
+
+    async def _as_single_clients(
+        self, users: Iterable[Credentials], connections: AsyncExitStack
+    ) -> tuple[Credentials, ...]:
+        """Return the users, each with a single connection if more could displace the clients of its account."""
+        system_accounts = {node.system_account for node in self.files}
+        results = []
+        for given in users:
+            user = replace(given, is_system=given.account in system_accounts)
+            login = as_one_client(user, self.finder, self.reading, self.seconds)
+            log_in = partial(connections.enter_async_context, login)
+            logged_in = await self.reading.control.do("servers", "logging in", self.seconds, log_in, lambda _: None)
+            results.append(logged_in or user)
+        return tuple(results)
 
     def _queries_without_system_account(
         self, account_users: Iterable[Credentials], earlier_observations: list[Observation]
@@ -157,9 +178,7 @@ class ServerQuery(Struct, frozen=True):
 
     def _system_candidates(self, users: Users) -> list[Credentials]:
         """Return the users in the order to try: given system users, other given users, then the one from a seed."""
-        system_accounts = {node.system_account for node in self.files}
-        given_users = [replace(user, is_system=user.account in system_accounts) for user in users.given]
-        candidates = sorted(given_users, key=lambda user: not user.is_system)
+        candidates = sorted(users.given, key=lambda user: not user.is_system)
         if users.system is not None:
             candidates.append(users.system)
         return candidates

@@ -53,9 +53,6 @@ _NO_TIMEOUT = 86_400
 _PING_SHARE = 0.2
 """Share of the remaining time to wait for a PONG, before a reused connection is replaced."""
 
-_BETWEEN_LOGINS = 0.05
-_next_login: dict[str | None, float] = {}
-
 
 class RefusedError(Exception):
     """A connection or a login failed; ``missing`` has the reason."""
@@ -65,29 +62,17 @@ class RefusedError(Exception):
         self.missing = missing
 
 
-async def wait_for_turn(user: Credentials) -> None:
-    """Space the logins of a tenant's account, so that the servers can exchange their numbers of connections.
-
-    Simultaneous logins can exceed the account's limit. Each server then closes its newest clients, also the tenant's.
-    """
-    is_tenant = user.creds_file is not None and not user.is_system
-    while is_tenant:
-        # another login can take the turn during the sleep
-        seconds_to_wait = _next_login.get(user.account, 0) - time.monotonic()
-        if seconds_to_wait <= 0:
-            break
-        await asyncio.sleep(seconds_to_wait)
-    _next_login[user.account] = time.monotonic() + _BETWEEN_LOGINS
-
-
 @asynccontextmanager
 async def connect(
     address: str, credentials: Credentials, greeting: Greeting, deadline: Deadline
 ) -> AsyncIterator[Connection]:
     """Connect to one server and ask which account the user belongs to.
 
-    Raises ``RefusedError``: denied, timed out or unreachable.
+    A user that has its one connection gets that instead. Raises ``RefusedError``: denied, timed out or unreachable.
     """
+    if credentials.connection is not None:
+        yield credentials.connection
+        return
     client = DoctorClient(is_for_diagnosis=True, max_received_bytes=MAX_RECEIVED_BYTES)
     try:
         yield await _log_in(client, address, credentials, greeting, deadline)
@@ -115,7 +100,6 @@ async def _log_in(
             # nats-py reads only a bare seed, but a file may have BEGIN and END lines around it
             options["nkeys_seed_str"] = nkey_seed(credentials.nkey_file)
         async with deadline.enforced():
-            await wait_for_turn(credentials)
             await client.connect(
                 **options,
                 name=OWN_NAME,

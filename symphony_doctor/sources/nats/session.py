@@ -74,6 +74,8 @@ class Session:
         """
         from symphony_doctor.sources.nats.connection import connect  # noqa: PLC0415 - it imports the client
 
+        if credentials.connection is not None:
+            return credentials.connection
         # users of several accounts can come from one file
         key = (address, f"{credentials.label} {credentials.account}")
         # mark the connection as one that this sample uses

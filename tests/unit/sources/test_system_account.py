@@ -54,20 +54,6 @@ def test_a_connection_is_to_the_server_that_greeted_whoever_answers_first() -> N
     assert asyncio.run(ask()) == ("NONE", "A")
 
 
-@pytest.mark.parametrize(("is_system", "at_once"), [(False, 1), (True, 3)])
-def test_only_the_logins_of_a_tenant_wait_for_each_other(monkeypatch, tmp_path, is_system, at_once) -> None:
-    monkeypatch.setattr(system_account, "_BETWEEN_LOGINS", 3600)
-    monkeypatch.setattr(system_account, "_next_login", {})
-    user = Credentials(creds_file=tmp_path / "user.creds", is_system=is_system)
-
-    async def admitted() -> int:
-        logins = [asyncio.create_task(system_account.wait_for_turn(user)) for _ in range(3)]
-        await asyncio.sleep(0)
-        return sum(each.done() for each in logins)
-
-    assert asyncio.run(admitted()) == at_once
-
-
 class Flood:
     """A server that answers any question but the first with a message without end, and sees when it is left."""
 
