@@ -172,7 +172,7 @@ def _is_blamed_by_health_check(cluster: Cluster, name: str, account: str) -> boo
 
 
 class _DeletedJwt(NamedTuple):
-    """The JWT of a deleted account, which the resolver of a node has kept as KEY.jwt.deleted."""
+    """The file KEY.jwt.deleted of a node's resolver: the account's last JWT, or only the time of its deletion."""
 
     node: str
     token: Token
@@ -281,7 +281,7 @@ def _push_and_restart(
 
     It pushes the JWT that a resolver has kept of a deleted account. Without one, the operator must reissue it.
     """
-    if deleted_jwt:
+    if deleted_jwt and deleted_jwt.token.kind == "account":
         file = f"accounts/{account}.jwt.deleted"
         task = "Push the JWT that a resolver has kept"
         pushing_node = deleted_jwt.node

@@ -47,9 +47,9 @@ def account_deleted_partly(cluster: Cluster) -> Iterator[Finding | Gap]:
     users of the account, and sends the JWT back to all others within minutes. Those accept the users again after their
     next restart.
 
-    How it is seen: a resolver keeps a deleted JWT as KEY.jwt.deleted. Until its next start, the server also reports the
-    account as expired (ACCOUNTZ). Another node has the JWT and neither sign. A JWT that was issued later than the
-    deleted one counts as a deliberate restore.
+    How it is seen: a resolver keeps the file KEY.jwt.deleted. Until its next start, the server also reports the account
+    as expired (ACCOUNTZ). Another node has the JWT and neither sign. A JWT that was issued later than that file counts
+    as a deliberate restore.
 
     What else it could be: the same JWT was pushed again on purpose. The finding is a warning if the files of the other
     nodes were not read, because only those tell the two apart.
@@ -87,15 +87,20 @@ def _finding(cluster: Cluster, deletion: AccountDeletion) -> Finding:
         state = "and is back"
         severity = Severity.WARNING
 
-    if all(node.is_down for node in nodes_that_missed):
+    if deletion.token.kind != "account":
+        # resolvers that keep the request also pass it on, and refuse the JWT
+        detail = f"Its users can log in through {listing(missed_on)}, until that resolver has learned of the deletion."
+    elif all(node.is_down for node in nodes_that_missed):
         detail = (
             f"At the next start of {listing(missed_on)}, its users can log in again, and the JWT returns to all nodes."
         )
     else:
         detail = f"Its users can log in through {listing(missed_on)}, and through every node after its next restart."
     evidence = _deletion_evidence(deletion)
+    account = cluster.account(key)
+    name = token_text(account.token if account else deletion.token)
     return node_finding(
-        title=f"Account {token_text(deletion.token)} was deleted on {listing(deleted_on)}, {state}",
+        title=f"Account {name} was deleted on {listing(deleted_on)}, {state}",
         detail=detail,
         subject=Subject("account", key),
         nodes=missed_on,
@@ -160,8 +165,8 @@ def _delete_again(cluster: Cluster, deletion: AccountDeletion) -> Remedy:
 def _restore_account(cluster: Cluster, deletion: AccountDeletion) -> Remedy:
     """Return the remedy that undoes a deletion: push the JWT from a node that missed it, and restart the others.
 
-    A server that deleted the account accepts it only after a restart. Before that restart, the file KEY.jwt.deleted
-    is moved aside on each node where the doctor has seen it.
+    A server that deleted the account accepts it only after a restart. A resolver can refuse the push while it has the
+    file KEY.jwt.deleted, so that is moved aside first, on each node where the doctor has seen it.
     """
     key = deletion.token.subject
     node_with_jwt = deletion.origins[0]  # the first node that has missed the deletion
@@ -170,8 +175,8 @@ def _restore_account(cluster: Cluster, deletion: AccountDeletion) -> Remedy:
     return Remedy(
         "Push its JWT with system-account credentials",
         (
-            *on_each((node_with_jwt.name,), *push_commands(f"{_resolver_directory(cluster, node_with_jwt)}/{key}.jwt")),
             *(_move_file_aside(cluster, node, f"{key}.jwt.deleted") for node in with_deleted_file),
+            *on_each((node_with_jwt.name,), *push_commands(f"{_resolver_directory(cluster, node_with_jwt)}/{key}.jwt")),
             *restart_commands(running, wait=WAIT_UP),
         ),
         Risk.DISRUPTIVE,

@@ -291,6 +291,12 @@ def decode(text: str | bytes, kind: str | None = None) -> Jwt:
     )
 
 
+def issue_time(text: str | bytes) -> int:
+    """Return the time of issue of any JWT, also of one without a NATS type. Raises JwtError."""
+    _, claims_part, _ = _split_token(_bare_token(text))
+    return read_integer(_decode_object(claims_part, JwtErrorReason.BAD_CLAIMS, "claims"), "iat")
+
+
 def is_post_quantum(text: str | bytes) -> bool:
     """Tell whether a JWT is signed with ML-DSA. `decode` refuses it, although a server may accept it."""
     try:

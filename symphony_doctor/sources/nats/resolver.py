@@ -231,8 +231,8 @@ async def request_pack(
     replies = await connection.gather(PACK, has_end_marker, deadline, combined_digest)
     if not has_end_marker(replies):
         return None
-    # each reply before the end is "<account>|<JWT>"
-    entries = (reply.partition(b"|") for reply in replies[:-1])
+    # each reply before the end is "<account>|<JWT>", or "-<account>|<request>" for a deleted account
+    entries = (reply.partition(b"|") for reply in replies[:-1] if not reply.startswith(b"-"))
     return {account.decode("ascii", "replace"): text for account, _, text in entries}
 
 

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 from msgspec.structs import replace
 
+from symphony_doctor.formats.nats.jwt import JwtError, issue_time
 from symphony_doctor.model.accounts import AccountFile
 from symphony_doctor.model.evidence import Evidence, EvidenceState, Missing, Reason, Seen
 from symphony_doctor.model.identity import Flaw, Token
@@ -21,7 +23,6 @@ SMALL_LIMIT: Final = 1024 * 1024
 """Bytes of a JWT; nats-server refuses larger ones."""
 
 _DELETED_SUFFIX: Final = ".jwt.deleted"
-_MAX_DELETED: Final = 200
 
 
 class ResolverDirectory(PartialRead):
@@ -103,7 +104,7 @@ class ResolverDirectory(PartialRead):
             jwt_names = tuple(name for name in listing.value if name.endswith(".jwt"))
             self._names = replace(listing, value=jwt_names)
             # the resolver keeps the JWTs of deleted accounts in the same directory
-            self.deleted = self._read_deleted(listing.value, frozenset(jwt_names))
+            self.deleted = self._read_deleted(listing.value)
         pending_names = [
             name
             for name in self._names.value
@@ -123,14 +124,26 @@ class ResolverDirectory(PartialRead):
             second_result = self._account_file(name, content)
             self._files_by_name[name] = self._unless_changing(first_results[name], second_result)
 
-    def _read_deleted(self, listing: Iterable[str], jwt_names: Container[str]) -> tuple[Token, ...]:
-        """Return the valid JWTs that a resolver keeps of deleted accounts. ``jwt_names`` are its current JWT files."""
+    def _read_deleted(self, listing: Iterable[str]) -> tuple[Token, ...]:
+        """Return a token for each account that the resolver has deleted.
+
+        The name of the file has the account, and the deletion covers its JWTs up to the file's time of issue. The file
+        is the account's last JWT, or from nats-server 2.15.4 on the operator's request (dirstore.go, deleteWithProof).
+        """
         deleted_names = [name for name in listing if name.endswith(_DELETED_SUFFIX)]
-        # accounts that exist again come first, because the number read is limited
-        deleted_names.sort(key=lambda name: name.removesuffix(".deleted") not in jwt_names)
-        contents = self.files.read_files(self.directory, deleted_names[:_MAX_DELETED], SMALL_LIMIT)
-        tokens = (self._read_token(content.value) for content in contents if isinstance(content, Seen))
-        return tuple(token for token in tokens if isinstance(token, Token))
+        tokens = []
+        contents = self.files.read_files(self.directory, deleted_names, SMALL_LIMIT)
+        for name, content in zip(deleted_names, contents, strict=True):
+            if not isinstance(content, Seen):
+                continue
+            account = name.removesuffix(_DELETED_SUFFIX)
+            token = self._read_token(content.value)
+            if isinstance(token, Token) and token.subject == account:
+                tokens.append(token)
+            else:
+                with suppress(JwtError):
+                    tokens.append(_deletion(account, issue_time(content.value)))
+        return tuple(tokens)
 
     def _read_contents(self, reading: CurrentRead, names: Sequence[str]) -> Iterator[tuple[str, Evidence[bytes]]]:
         """Yield the name and the content of each file. ``reading`` shows which file is awaited, in case it hangs."""
@@ -159,6 +172,25 @@ class ResolverDirectory(PartialRead):
             return second
         why = f"{self.directory / second.name} changed while it was read"
         return replace(second, token=Flaw(EvidenceState.CONTRADICTORY.value, why))
+
+
+def _deletion(account: str, deleted_at: int) -> Token:
+    return Token(
+        kind="deletion",
+        subject=account,
+        issuer="",
+        name="",
+        issued_at=deleted_at,
+        expires_at=None,
+        not_before=None,
+        token_id="",
+        signing_keys=(),
+        strict_signing=False,
+        system_account=None,
+        grants_jetstream=None,
+        signature_valid=False,
+        digest="",
+    )
 
 
 def _why_unread(files: tuple[AccountFile, ...]) -> Missing | None:

@@ -8,6 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from symphony_doctor.formats.nats import jwt as jwts
+from symphony_doctor.formats.nats import jwt_make, nkey
 from symphony_doctor.lab.identity import create_identity, create_user_account, sign_user_account
 from symphony_doctor.model.accounts import Account
 from symphony_doctor.model.cluster import Cluster
@@ -44,6 +45,28 @@ def test_ac001_near_miss_deleted_account_and_copies(tmp_path: Path) -> None:
     tree.write("node2", "accounts/alice-before-the-change.jwt", tree.user.jwt)
     tree.write("node3", "accounts/README", "put here by hand")
     assert silent("AC001", tree.cluster())
+
+
+@pytest.mark.parametrize("kind", [{}, {"type": "generic"}], ids=["as nsc signs it", "with a type"])
+@pytest.mark.parametrize(("seconds_later", "is_deleted"), [(60, True), (-60, False)])
+def test_the_request_of_a_deletion_covers_the_older_jwts(tmp_path, kind, seconds_later, is_deleted) -> None:
+    tree = Tree(tmp_path)
+    key, seed = tree.user.key, tree.identity.operator_seed
+    claims = {"sub": nkey.public_of_seed(seed), "nats": {"accounts": [key], "version": 2, **kind}}
+    request = jwt_make.encode(claims, seed, issued_at=jwts.decode(tree.user.jwt).issued_at + seconds_later)
+    for name in ("node1", "node2"):
+        (tree.directory(name) / f"accounts/{key}.jwt").unlink()
+        tree.write(name, f"accounts/{key}.jwt.deleted", request)
+    cluster = tree.cluster()
+    assert found("AC012" if is_deleted else "AC001", cluster)
+    assert silent("AC001" if is_deleted else "AC012", cluster)
+
+
+def test_the_name_of_an_account_is_one_line(tmp_path: Path) -> None:
+    tree = Tree(tmp_path)
+    account = create_user_account(tree.identity, "bob\r\nHealthy:\u2028yes")
+    tree.write("node1", f"accounts/{account.key}.jwt", account.jwt)
+    assert tree.cluster().account(account.key).token.name == "bob Healthy: yes"
 
 
 def test_ac001_near_miss_resolver_of_another_path(tmp_path: Path) -> None:
