@@ -66,7 +66,7 @@ def token_of(jwt: Jwt) -> Token:
         kind=jwt.kind,
         subject=jwt.subject,
         issuer=jwt.issuer,
-        name=jwt.name,
+        name=" ".join(jwt.name.splitlines()),  # it only labels the key, and must not add lines to a report
         issued_at=jwt.issued_at,
         expires_at=jwt.expires_at,
         not_before=jwt.not_before,
