@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from symphony_doctor.api import (
     Cluster,
     DamagedFiles,
+    Doctor,
     EvidenceEntry,
     Finding,
     Gap,
@@ -38,6 +39,8 @@ from .deliberate import first_lacking, is_key, is_seed_or_jwt, with_choice_of_va
 from .false_majority import is_misspelt, with_trustworthy_model
 
 _DOCUMENTED_GROUPS = ("naming.", "oidc.", "rbac.")
+_MAX_DIFFERENCES = 200
+"""With more, a file is no edit of the others. The remedy for each difference would also take a pass over the file."""
 _MIN_OWN_VALUES = 3
 """With two nodes, one mistake gives each of them a value of its own."""
 
@@ -79,7 +82,18 @@ def config_drift(cluster: Cluster) -> Iterator[Finding | Gap]:
     fingerprints = {name: config.value.fingerprints for name, config in configs.items()}
     settings = yield from comparable_secrets(settings, fingerprints)
     file_paths = {name: config.where for name, config in configs.items()}
-    for difference in differences(settings, ignore=lambda path: path == ("network", "uiport")):
+    found = list(differences(settings, ignore=lambda path: path == ("network", "uiport")))
+    if len(found) > _MAX_DIFFERENCES:
+        nodes = sorted(set(chain.from_iterable(difference.odd for difference in found)))
+        yield node_finding(
+            title=f"symphony.config differs in {len(found):,} settings on {listing(nodes)}",
+            detail="Only network.uiport may differ between the nodes of a cluster.",
+            subject=Subject("setting", "symphony.config"),
+            evidence=(EvidenceEntry(node, file_paths[node], "the same on all nodes", "another file") for node in nodes),
+            remedies=(Remedy("Compare the files, and find out which one is right", (Doctor("diff"),)),),
+        )
+        return
+    for difference in found:
         if _may_be_own_value(cluster, difference):
             remedy = Remedy("Do not copy the value unless Symphony's documentation says that it is shared", ())
             finding = _difference_finding(cluster, "symphony.config", difference, file_paths, remedy)

@@ -77,6 +77,16 @@ def test_cf008_fault_without_a_majority(tmp_path: Path) -> None:
     assert "choose the correct value of oidc.issuer" in finding.remedies[0].title
 
 
+def test_hundreds_of_further_keys_are_one_finding_without_a_repair(tmp_path: Path) -> None:
+    tree = Tree(tmp_path)
+    # the fingerprints of these trees tell only lengths apart
+    further = "".join(f'"{"7x" * length}": 1, ' for length in range(10, 310))
+    tree.replace("node2", "symphony.config", '"rbac"', f'{further}"rbac"')
+    finding = only("CF008", tree.cluster())
+    assert finding.title == "symphony.config differs in 300 settings on node2"
+    assert [remedy.action for remedy in finding.remedies] == [None]
+
+
 def test_cf008_fault_one_finding_a_key(tmp_path: Path) -> None:
     """Each key that differs is one finding with the nodes that differ from most."""
     tree = Tree(tmp_path)
