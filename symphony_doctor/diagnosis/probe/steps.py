@@ -19,7 +19,7 @@ from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Missing, Reason
 from symphony_doctor.model.probe import NOT_TRIED, ProbeClient, ProbeStep
 from symphony_doctor.sources.nats.monitoring import Envelope
-from symphony_doctor.sources.nats.own_users import STATZ
+from symphony_doctor.sources.nats.own_users import INCLUDE_UNUSED, STATZ
 from symphony_doctor.sources.nats.tenants import COUNTING_SECONDS
 from symphony_doctor.sources.path_targets import ClientTarget
 from symphony_doctor.sources.progress import ProgressControl
@@ -140,7 +140,7 @@ async def _wait_until_counted(client: Client, server_count: int) -> None:
         return len(senders) >= server_count
 
     try:
-        await client.request(STATZ, is_final=have_all_responded)
+        await client.request(STATZ, INCLUDE_UNUSED, is_final=have_all_responded)
     except StepError:
         await asyncio.sleep(COUNTING_SECONDS)
 

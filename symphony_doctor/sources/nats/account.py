@@ -22,7 +22,7 @@ from symphony_doctor.sources.nats import jsz
 from symphony_doctor.sources.nats.connection import Connection, RefusedError
 from symphony_doctor.sources.nats.credentials import Credentials
 from symphony_doctor.sources.nats.finder import ServerFinder
-from symphony_doctor.sources.nats.own_users import STATZ, STREAM_LIST
+from symphony_doctor.sources.nats.own_users import INCLUDE_UNUSED, STATZ, STREAM_LIST
 from symphony_doctor.sources.nats.session import Session
 from symphony_doctor.sources.observation import ServerAnswers
 from symphony_doctor.sources.reading import QueryContext
@@ -223,7 +223,5 @@ async def _collect_pings(connection: Connection, wanted_ids: set[str], pings: di
             pings[sender.id] = Ping(sender.id, sender.name, sender.ver, sender.cluster, clock_offset, round_trip)
         return wanted_ids <= pings.keys()
 
-    # without the option, a server on which the account has no client does not respond
-    body = b'{"include_unused":true}'
     deadline = Deadline.after(min(seconds, _ROUTE_RESPONSE_SECONDS))
-    await connection.gather(STATZ, add_newest_reply, deadline, body, linger=_LINGER_SECONDS)
+    await connection.gather(STATZ, add_newest_reply, deadline, INCLUDE_UNUSED, linger=_LINGER_SECONDS)

@@ -22,6 +22,8 @@ from symphony_doctor.sources.observation import NodeFiles
 
 USER_INFO: Final = "$SYS.REQ.USER.INFO"
 STATZ: Final = "$SYS.REQ.ACCOUNT.PING.STATZ"
+INCLUDE_UNUSED: Final = b'{"include_unused":true}'
+"""The body of a STATZ request. Without it, a server on which the account has no client does not respond."""
 STREAM_LIST: Final = "$JS.API.STREAM.LIST"
 CLUSTER_INFO: Final = "cirata.services.cluster.info"
 

@@ -1,6 +1,7 @@
 """The typed client under the limits of real servers: it knows the payload limit, and reports the server's reasons."""
 
 import asyncio
+import json
 import os
 
 import pytest
@@ -10,6 +11,7 @@ from symphony_doctor.changes.jetstream.errors import RequestFailed, RequestUncer
 from symphony_doctor.changes.jetstream.leadership import move_leader
 from symphony_doctor.changes.jetstream.scaling import settle
 from symphony_doctor.formats.nats.api_responses import JszReport
+from symphony_doctor.lab import control
 from symphony_doctor.model.action import RepairRefused
 from tests.support.backups import PATIENCE, save_words
 from tests.support.limited_accounts import limit_account, log_in
@@ -39,6 +41,29 @@ def test_a_stream_is_restored_into_an_account_with_a_small_payload_limit(version
             await client.delete_stream("S")
             await doctor("restore")
             assert [(await client.message("S", at + 1)).data for at in range(100)] == messages
+
+    asyncio.run(scenario())
+
+
+def test_a_diagnosis_is_one_client_of_a_tenant_whose_limit_is_unknown(version, start):
+    lab = start(user_accounts=1, server=server_of(version))
+    account = lab.keys.users[0]
+    access = ["--server", ",".join(lab.urls()), "--creds", str(lab.root / f"credentials/{account.name}.creds")]
+
+    async def logins() -> int:
+        question = json.dumps({"state": 2, "auth": True}).encode()
+        async with lab.system_client() as system:
+            replies = await control.ask_servers(system, "$SYS.REQ.SERVER.PING.CONNZ", question, expect=3)
+        connections = [each for reply in replies.values() for each in reply["connections"]]
+        return sum(each.get("account") == account.key and each.get("name") == "symphony-doctor" for each in connections)
+
+    async def scenario():
+        await limit_account(lab, conn=3)
+        done = await commands.run([str(PROGRAM), "run", *access])
+        assert "3 of 3 are up" in done.output, done.output
+        assert await logins() == 1
+        done = await commands.run([str(PROGRAM), "probe", *access])
+        assert "Probe passed through 3 nodes" in done.output, done.output
 
     asyncio.run(scenario())
 
