@@ -46,11 +46,12 @@ class LoginRejected(RepairRefused):
 
 @contextlib.asynccontextmanager
 async def connect(
-    endpoints: Iterable[LoginEndpoint], login: Credentials, seconds: float, **own_user: str
+    endpoints: Iterable[LoginEndpoint], login: Credentials, seconds: float, *, echoes: bool = True, **own_user: str
 ) -> AsyncIterator[JetStreamClient]:
     """Try the endpoints in order, each for ``seconds``, and yield a client of the first that accepts the login.
 
     ``own_user`` has ``user`` and ``password`` for a server that the doctor has started. No other gets a password.
+    Without ``echoes``, the client does not receive its own messages.
     If no login succeeds, raise ``RepairRefused``, or its subclass ``LoginRejected`` if a server has rejected the user.
     """
     # each reason is reported once, with the first server that gave it
@@ -66,7 +67,7 @@ async def connect(
             client = DoctorClient()
             stack.push_async_callback(_close, client)
             try:
-                await _log_in(client, reachable_endpoint, login, seconds, own_user)
+                await _log_in(client, reachable_endpoint, login, seconds, {**own_user, "no_echo": not echoes})
             except (TimeoutError, OSError, ssl.SSLError, nats.errors.Error, ValueError, RequestFailed) as error:
                 cause = client.server_error or error
                 reason = _describe_failure(cause)
@@ -82,14 +83,14 @@ async def connect(
 
 
 async def _log_in(
-    client: DoctorClient, endpoint: LoginEndpoint, login: Credentials, seconds: float, own_user: dict[str, str]
+    client: DoctorClient, endpoint: LoginEndpoint, login: Credentials, seconds: float, more_options: dict[str, Any]
 ) -> None:
     """Connect a client to one server within ``seconds``, and raise the error if that fails.
 
     If the operator has supplied the credentials, also raise if their user belongs to another account than expected.
     """
     async with asyncio.timeout(seconds):
-        await client.connect(**_connect_options(endpoint, login, seconds, own_user))
+        await client.connect(**_connect_options(endpoint, login, seconds) | more_options)
         # the server sends the INFO with the user's limit only after the first PONG, so wait for one more round trip
         await client.flush(int(seconds) + 1)
         is_supplied_by_operator = login.made is None  # not made by the doctor from a seed
@@ -119,9 +120,7 @@ async def _forward_if_pod(
     return replace(endpoint, address=format_address(local_host, local_port))
 
 
-def _connect_options(
-    endpoint: LoginEndpoint, login: Credentials, seconds: float, own_user: dict[str, str]
-) -> dict[str, Any]:
+def _connect_options(endpoint: LoginEndpoint, login: Credentials, seconds: float) -> dict[str, Any]:
     """Return the options of nats-py for one attempt without reconnects. The name identifies this doctor to others."""
     scheme = "tls" if endpoint.tls else "nats"
     options: dict[str, Any] = {
@@ -136,8 +135,7 @@ def _connect_options(
     if endpoint.tls is not None:
         options["tls"] = endpoint.tls
         options["tls_handshake_first"] = endpoint.tls_first
-    # ``own_user`` has the user and password for a server that the doctor has started itself; otherwise it is empty
-    return options | sign_in(login) | own_user
+    return options | sign_in(login)
 
 
 async def _check_account(client: JetStreamClient, login: Credentials) -> None:

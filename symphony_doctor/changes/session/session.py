@@ -11,7 +11,7 @@ import copy
 import posixpath
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager, nullcontext
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, contextmanager, nullcontext
 from functools import partial
 from pathlib import Path
 from typing import Final, Protocol
@@ -31,6 +31,7 @@ from symphony_doctor.changes.session.repair_access import repair_access_of, shel
 from symphony_doctor.changes.session.repair_options import RepairOptions
 from symphony_doctor.changes.session.server_resources import node_at, server_resources_in
 from symphony_doctor.changes.session.start_protection import StartProtection, StartProtectionState, StreamsAtRisk
+from symphony_doctor.changes.session.stop_lease import stop_lease
 from symphony_doctor.changes.session.temporary_keys import TemporaryKeys
 from symphony_doctor.changes.session.unlogged_replicas import UnloggedReplicas, find_unlogged_replicas
 from symphony_doctor.common.errors import NotDoneError
@@ -474,10 +475,27 @@ class ConfirmedChange:
         first stop. ``resources_by_node`` has the store and the ports of nodes that the session's snapshot lacks, by
         name; these show whether a server has ended. Raises ``GateRefused``, also if a server outlives its stop.
         """
-        # a planned outage accepts every risk, and waiting for the gate would prolong the outage
-        if nodes and not accepted_risks.is_outage:
-            await self.session.observe()
-            await self._ask_gate([node.name for node in nodes], operation, accepted_risks)
+        session = self.session
+        names = [node.name for node in nodes]
+        async with AsyncExitStack() as lease:
+            # a planned outage accepts every risk, and waiting for the gate would prolong the outage
+            if nodes and not accepted_risks.is_outage:
+                # the gate's answer holds only until another doctor stops a node
+                await lease.enter_async_context(
+                    stop_lease(session.cluster, names, session.access, session.request.seconds)
+                )
+                await session.observe()
+                await self._ask_gate(names, operation, accepted_risks)
+            await self._stop_in_turn(nodes, accepted_risks, operation, ready, resources_by_node)
+
+    async def _stop_in_turn(
+        self,
+        nodes: Sequence[NodeShell],
+        accepted_risks: AcceptedRisks,
+        operation: Operation,
+        ready: Callable[[], Awaitable[None]] | None,
+        resources_by_node: Mapping[str, ServerResources] | None,
+    ) -> None:
         risky_starts: set[str] = set()
         if operation is Operation.RESTART:
             risky_starts = await self._check_before_restart(nodes)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -176,3 +177,23 @@ def test_a_node_stays_stopped_after_a_failed_command_if_its_start_would_lose_dat
     assert "Quorum" in refused.out
     assert restart(root, "node2", "--yes").status == 0
     assert None not in processes(root).values()
+
+
+def test_doctors_without_a_common_directory_stop_nodes_one_at_a_time(root: Path) -> None:
+    """Each has only its own node and journal. A stop that begins first waits long enough for the other to overlap."""
+    overlap = root / "overlap"
+    hook = f'[ "$1" != stop ] || {{ mkdir {root}/stopping || touch {overlap}; sleep 15; rmdir {root}/stopping; }}'
+    service = lab_service(root, hook)
+
+    def restart_alone(name: str) -> Done:
+        options = (name, "--yes", "--allow-pause", f"--journal={root}/journal-{name}")
+        return restart(root, *options, service=service, nodes=(name,))
+
+    before = processes(root)
+    with ThreadPoolExecutor() as pool:
+        results = list(pool.map(restart_alone, NODES[1:]))
+    assert not overlap.exists()
+    # the second one restarts its node later, or finds the first node still down
+    assert sorted(done.status for done in results) in ([0, 0], [0, 1]), [done.out + done.err for done in results]
+    restarted = [name for name, pid in processes(root).items() if pid not in {before[name], None}]
+    assert restarted == [name for name, done in zip(NODES[1:], results, strict=True) if done.status == 0]
