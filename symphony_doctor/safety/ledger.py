@@ -66,6 +66,9 @@ class StreamCopy(Struct, frozen=True):
     consumers: tuple[ConsumerCopy, ...] = ()
     span: float = 0.0
     """the seconds between its first and its last message; 0 if unknown"""
+    first_at: float = 0.0
+    last_at: float = 0.0
+    """when these two were stored, in Unix seconds; 0 if unknown"""
 
     @property
     def expired_below(self) -> int:
@@ -344,8 +347,19 @@ def _compare_messages(before: StreamCopy, now: StreamCopy) -> Iterator[LedgerDif
     old = before.on(before.leader)
     new = now.on(now.leader)
     is_mirror = bool(now.config.get("mirror"))
-    if text := lost_messages(now.name, old, new, is_mirror=is_mirror, may_remove=_may_remove(before.config)):
+    text = lost_messages(now.name, old, new, is_mirror=is_mirror, may_remove=_may_remove(before.config))
+    if not text and _reuses_sequences(before, now):
+        text = f"stream {now.name} has lost its messages on {now.leader}: a newer one has the sequence {now.first}"
+    if text:
         yield LedgerDifference(DifferenceKind.MESSAGES, now.name, text, server=now.leader, leader_lacks=True)
+
+
+def _reuses_sequences(before: StreamCopy, now: StreamCopy) -> bool:
+    """Tell whether a stream began again, although its writers have brought the numbers back to where they were.
+
+    No removal can put a newer message at a sequence that was in use before.
+    """
+    return now.first <= before.last and 0 < before.last_at < now.first_at - timing.CLOCK_TOLERANCE
 
 
 def _compare_configuration(before: StreamCopy, now: StreamCopy, replicas: int) -> Iterator[LedgerDifference]:

@@ -167,13 +167,19 @@ class StreamContents(Struct, frozen=True):
     @property
     def span(self) -> float:
         """Return the seconds between the first and the last message; 0 if that is unknown."""
+        first, last = self.times
+        return max(0.0, last - first)
+
+    @property
+    def times(self) -> tuple[float, float]:
+        """Return when its first and its last message were stored, in Unix seconds; 0 for both if one is unknown."""
         try:
             first = datetime.fromisoformat(self.first_ts or "").timestamp()
             last = datetime.fromisoformat(self.last_ts or "").timestamp()
         except ValueError:
-            return 0.0
+            return 0.0, 0.0
         # a server reports the year 1 or 1970 for a time that it does not know
-        return last - first if self.messages and 0 < first < last else 0.0
+        return (first, last) if self.messages and min(first, last) > 0 else (0.0, 0.0)
 
 
 class StreamInfo(Replicated, frozen=True):
@@ -229,6 +235,7 @@ class StreamInfo(Replicated, frozen=True):
             self.silent,  # the seconds since the last contact with each origin of a mirror or source
             consumers,
             self.state.span,  # the seconds between its first and its last message
+            *self.state.times,
         )
 
 

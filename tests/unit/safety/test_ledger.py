@@ -69,6 +69,24 @@ def test_what_clients_did_on_all_replicas_is_not_a_difference(now: StreamCopy) -
     assert found(reading(now)) == []
 
 
+@pytest.mark.parametrize(
+    ("first", "first_at", "is_lost"),
+    [
+        (1, 1000.0, False),
+        (100, 2000.0, False),
+        (101, 3000.0, False),
+        (1, 0.0, False),
+        (1, 3000.0, True),
+        (90, 3000.0, True),
+    ],
+    ids=["kept", "acknowledged", "purged", "time unknown", "began again", "began again, and acknowledged"],
+)
+def test_newer_messages_at_former_sequences_are_a_loss(first: int, first_at: float, *, is_lost: bool) -> None:
+    before = replace(BEFORE, first_at=1000.0, last_at=2000.0)
+    now = scaled(before, messages=151 - first, first=first, last=150, first_at=first_at, last_at=4000.0)
+    assert found(reading(now), before=before) == ([(DifferenceKind.MESSAGES, "node1")] if is_lost else [])
+
+
 def test_replicas_that_respond_at_different_moments_agree() -> None:
     """Clients write and acknowledge: no two responses are equal."""
     first, second, third, fourth = (scaled(last=100 + 5 * at, messages=100 + 2 * at) for at in range(4))
