@@ -21,7 +21,7 @@ from symphony_doctor.lab import sample_data
 from tests.measure.joining.instance import wait_for_peers
 from tests.support.account_writer import dropping_keys
 from tests.support.disks import mount_tmpfs, resize_tmpfs
-from tests.support.program import killing_service
+from tests.support.program import killing_service, lab_service
 from tests.support.servers import LAST_PATCHES, NEWEST, OLDEST, series_of, server_of
 from tests.untidy import audit, clients, data, draws, repairing, site, variants
 from tests.untidy.commands import NODES, Done
@@ -186,6 +186,40 @@ def test_an_undo_that_is_killed_loses_nothing(tmp_path: Path, moment: tuple[str,
                 await asyncio.sleep(_DELAY)
                 done = await run_join(one, "--undo")
             await _assert_instance(one, done, config)
+
+    asyncio.run(scenario())
+
+
+def test_an_undo_keeps_the_memory_streams_that_appear_while_another_node_stops(tmp_path: Path) -> None:
+    """Only a stream on the very node that stops is lost, and the undo names it."""
+    streams = tuple(stream for stream in data.STREAMS if stream.name == "RECENT")
+
+    async def scenario() -> None:
+        async with site.running(tmp_path / "lab", nodes=1, streams=streams) as one:
+            assert _is_joined(await run_join(one))
+            reached = one.root / "reached"
+            created = one.root / "created"
+            pause = f"touch {reached}; until [ -e {created} ]; do sleep 0.1; done"
+            service = lab_service(one.root, f'[ "$1-${{2##*/}}" != stop-node2 ] || {{ {pause}; }}')
+            undo = asyncio.create_task(run_join(one, "--undo", service=service))
+            while not (reached.exists() or undo.done()):  # noqa: ASYNC110 - a file
+                await asyncio.sleep(0.1)
+            streams_by_node: dict[str, str] = {}
+            async with one.lab.client("alice", "node1") as client:
+                for name in (f"LATE{number}" for number in range(100)):
+                    info = await client.jetstream().add_stream(name=name, subjects=[name], storage="memory")
+                    if streams_by_node.setdefault(info.cluster.leader, name) != name:
+                        await client.jetstream().delete_stream(name)
+                        continue
+                    await client.jetstream().publish(name, b"kept")
+                    if len(streams_by_node) == len(NODES):
+                        break
+            created.touch()
+            done = await undo
+            assert (done.status, re.findall(r"LATE\d+", done.output)) == (1, [streams_by_node["node2"]])
+            async with one.lab.client("alice", "node1") as client:
+                for node in ("node1", "node3"):
+                    assert (await client.jetstream().get_msg(streams_by_node[node], 1)).data == b"kept"
 
     asyncio.run(scenario())
 

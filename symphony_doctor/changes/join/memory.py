@@ -146,6 +146,27 @@ def restart_losses(streams: Collection[StreamRecord], server: ServerState, clust
     """
     yield from _memory_stream_losses(streams, server, cluster)
     yield from _memory_consumer_losses(streams)
+    yield from _repeated_sources(streams, server, cluster)
+
+
+def _repeated_sources(streams: Collection[StreamRecord], server: ServerState, cluster: str) -> Iterator[NamedLoss]:
+    """Yield a loss for each stream that reads a restored memory stream again, because that counts as a new one."""
+    restored = {
+        stream.key
+        for stream in streams_only_in_memory(streams)
+        if stream.messages and not memory_backup_refusal(stream, server, cluster)
+    }
+    restored_names = {name for _, name in restored}
+    for stream in streams:
+        for source in stream.config.get("sources") or ():
+            origin = source["name"]
+            if (stream.account, origin) in restored or (source.get("external") and origin in restored_names):
+                sentence = (
+                    f"Stream {stream.name} of account {stream.account} gets the messages of {origin} a second time, "
+                    "because that source is in memory and is restored"
+                )
+                # without the account in its key, the stream is still compared afterwards
+                yield NamedLoss(stream.name, sentence)
 
 
 def _memory_stream_losses(streams: Collection[StreamRecord], server: ServerState, cluster: str) -> Iterator[NamedLoss]:

@@ -34,7 +34,10 @@ from symphony_doctor.changes.join.state import read_metafiles, restore_missing
 from symphony_doctor.changes.join.stops import accepted_risks_of_join
 from symphony_doctor.common.polling import poll
 from symphony_doctor.model.action import RepairFailed
+from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import with_doctor_commands
+from symphony_doctor.model.evidence import Seen
+from symphony_doctor.model.raft import peer_id
 from symphony_doctor.model.scaling_mark import scaling_note_of
 from symphony_doctor.model.words import plural
 from symphony_doctor.safety.ledger import LedgerRecord
@@ -128,13 +131,14 @@ async def withdraw_to_primary(context: JoinContext) -> None:
             await _move_streams_to_primary(context, system)
             # the empty cluster name says that a standalone server will get them
             await context.back_up_memory_streams(system, "", node_count)
-            await context.stop(context.others)
+            if not await _stop_others_without_new_memory_streams(context, system):
+                continue
             # The primary alone has no quorum, so no client can create a stream any more. Now check that it has every
             # stream of the stopped nodes, and that each stream on disk has one replica.
             served = await read_streams(system, context.primary.name)
             on_primary = await read_metafiles(context.primary.shell, context.primary.before.store, is_running=True)
         only_elsewhere = await _directories_on_other_nodes(context) - on_primary.keys()
-        has_all_streams = not _stream_directories(only_elsewhere)
+        has_all_streams = not _stream_directories(only_elsewhere) and not _new_memory_streams(context, served)
         if has_all_streams and all(stream.config["num_replicas"] == 1 for stream in served if stream.is_file):
             # the primary has the current streams, so the undo must not restore the older backups of sealed ones
             context.record.forget_sealed()
@@ -143,6 +147,43 @@ async def withdraw_to_primary(context: JoinContext) -> None:
     async with context.all_running() as system:
         await context.bring_back(system, node_count)
     raise JoinFailed("clients keep creating streams in the cluster. Stop these clients during the undo")
+
+
+async def _stop_others_without_new_memory_streams(context: JoinContext, system: JetStreamClient) -> bool:
+    """Stop all nodes but the primary. Return false at the first that has a memory stream without a backup.
+
+    Nothing keeps a client from creating one while its node stops. The meta group then shows it, and it counts as lost.
+    """
+    for node in context.others:
+        if _new_memory_streams(context, await context.streams(system, (node.name,))):
+            return False
+        await context.stop((node,))
+        context.record.lost += _memory_streams_lost_with(context, await context.session.observe(), node.name)
+        context.save()
+    return True
+
+
+def _new_memory_streams(context: JoinContext, streams: Collection[StreamRecord]) -> set[tuple[str, str]]:
+    """Return the memory streams that clients have created since the streams were moved to the primary."""
+    moved = {stream.key for stream in context.record.streams}
+    return {stream.key for stream in streams_only_in_memory(streams)} - moved
+
+
+def _memory_streams_lost_with(context: JoinContext, cluster: Cluster, server: str) -> list[str]:
+    """Return a sentence for each memory stream that the meta group has assigned to a stopped server alone."""
+    moved = {stream.key for stream in context.record.streams}
+    sentences = set()
+    for node in cluster.nodes:
+        meta = node.store.value.meta if isinstance(node.store, Seen) else None
+        assignments = meta.value.assignments if isinstance(meta, Seen) else None
+        for assigned in assignments or ():
+            is_only_there = assigned.storage == "memory" and assigned.peers == (peer_id(server),)
+            if is_only_there and not assigned.is_mirror and (assigned.account, assigned.stream) not in moved:
+                sentences.add(
+                    f"account {assigned.account}: a client created the memory stream {assigned.stream} "
+                    f"while {server} stopped, and its messages are lost"
+                )
+    return sorted(sentences.difference(context.record.lost))
 
 
 def _stream_directories(directories: Iterable[str]) -> list[str]:

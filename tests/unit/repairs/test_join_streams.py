@@ -101,6 +101,8 @@ _TASKS = stream("TASKS", storage="memory")
         ([stream("ORDERS", consumer(mem_storage=True))], _SERVER, ["ORDERS"]),
         ([stream("ORDERS", consumer(mem_storage=True, delivered=0))], _SERVER, []),
         ([stream("ORDERS", consumer())], _SERVER, []),
+        ([stream("TASKS", storage="memory"), stream("ALL", sources=[{"name": "TASKS"}])], _SERVER, ["ALL"]),
+        ([stream("TASKS", storage="memory"), stream(), stream("ALL", sources=[{"name": "ORDERS"}])], _SERVER, []),
         ([stream("TASKS", consumer(), storage="memory")], _SERVER, []),
         ([stream("TASKS", consumer(), storage="memory")], replace(_SERVER, is_clustered=True, leader="n"), ["TASKS"]),
     ],
