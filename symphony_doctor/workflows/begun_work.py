@@ -1,4 +1,4 @@
-"""Describes the work that `restart`, `fix` and `join` begin, with the command that would continue it."""
+"""Describes the work that `restart`, `fix`, `join` and `remove-node` begin, with the command that would continue it."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from symphony_doctor.changes.session.session import ChangeSession
-from symphony_doctor.changes.session.unfinished_work import PlannedWork, WorkFile, identity_of
+from symphony_doctor.changes.session.unfinished_work import REMOVE_NODE, PlannedWork, WorkFile, identity_of
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.plan import Permit
 from symphony_doctor.safety.recovery import server_id, still_runs
@@ -59,6 +59,20 @@ def join_work(session: ChangeSession, primary: str, identity: str) -> PlannedWor
     directory = _needed_working_directory(arguments)
     return PlannedWork(
         command="join", identity=identity, at=time.time(), job=primary, arguments=arguments, directory=directory
+    )
+
+
+def removal_work(session: ChangeSession, name: str, nodes: Iterable[str]) -> PlannedWork:
+    """Return the record of the removal of the node ``name``, which stops or restarts the ``nodes``."""
+    arguments = _repeatable_arguments(session)
+    return PlannedWork(
+        command=REMOVE_NODE,
+        identity=identity_of(session.cluster),
+        at=time.time(),
+        job=name,
+        arguments=arguments,
+        directory=_needed_working_directory(arguments),
+        nodes=tuple(nodes),
     )
 
 

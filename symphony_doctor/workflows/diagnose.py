@@ -86,8 +86,13 @@ async def diagnose_cluster(
     is_live = request.network and not request.bundles
     if is_live and journal is not None and abandoned_work(journal):
         # this imports all the code that repairs, which a diagnosis rarely needs
-        from symphony_doctor.workflows.unfinished import with_unfinished
+        from symphony_doctor.workflows.unfinished import with_unfinished, without_removed_nodes
 
+        reduced_request = without_removed_nodes(request, cluster, journal)
+        if reduced_request is not request and not report.is_interrupted:
+            request = reduced_request
+            options["wait"] = 0.0
+            report, cluster = await diagnose_with_snapshot(request, checks, secrets, confirms=True, **options)
         report = with_unfinished(report, cluster, journal)
     return await with_feasible_commands(report, cluster, request)
 

@@ -52,6 +52,7 @@ from symphony_doctor.workflows.access_step import (
     propose_keys,
     ssh_option,
 )
+from symphony_doctor.workflows.begun_work import removal_work
 from symphony_doctor.workflows.remove_node_state import RemovalState
 from symphony_doctor.workflows.remove_node_steps import removal_steps
 
@@ -135,8 +136,9 @@ class NodeRemoval:
         """
         state = self._state
         missing_before = missing_accounts(self._session.report)
+        work = removal_work(self._session, self._name, (state.removal.node, *state.removal.restarts))
         try:
-            await Runner(self._session, self._checklist, state.record).run_plan(change, steps)
+            await Runner(self._session, self._checklist, state.record).run_plan(change, steps, work)
         except PlanFailed as failure:
             return self._failure_lines(failure)
         except asyncio.CancelledError:

@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
+from pathlib import Path
 
 from msgspec import Struct, field
 from msgspec.structs import replace
 
 from symphony_doctor.changes.session.dialogue import Dialogue
+from symphony_doctor.changes.session.journal import default_directory
 from symphony_doctor.changes.session.repair_options import RepairOptions
 from symphony_doctor.changes.session.session import ChangeSession, Diagnosis
+from symphony_doctor.changes.session.unfinished_work import REMOVE_NODE, abandoned_work
 from symphony_doctor.common.memory import free_earlier_samples, share_heap_between_threads
 from symphony_doctor.diagnosis.engine.start_faults import with_start_faults
 from symphony_doctor.formats.secrets.redaction import Secrets
@@ -23,6 +26,7 @@ from symphony_doctor.sources.request import Request
 from symphony_doctor.sources.slow_reads import SlowReads
 from symphony_doctor.workflows.diagnose import diagnose_with_snapshot, new_secrets
 from symphony_doctor.workflows.gather import observe
+from symphony_doctor.workflows.unfinished import without_removed_nodes
 
 
 def open_session(
@@ -46,7 +50,10 @@ def open_session(
     dialogue = Dialogue(secrets, yes=options.yes, is_json=is_json, needs_terminal=needs_terminal)
     slow_reads = request.slow_reads or SlowReads(dialogue.warn)
     request = replace(with_absolute_paths(request), slow_reads=slow_reads)
-    return ChangeSession(request, options, dialogue, _LiveObserver(dialogue.secrets, problems), checks)
+    # these two commands work on a node that is not a peer
+    reads_removed_nodes = not {REMOVE_NODE, "join"}.isdisjoint(options.typed)
+    journal = None if reads_removed_nodes else options.journal or default_directory(request.environment)
+    return ChangeSession(request, options, dialogue, _LiveObserver(dialogue.secrets, problems, journal), checks)
 
 
 def with_absolute_paths(request: Request) -> Request:
@@ -60,6 +67,8 @@ class _LiveObserver(Struct, frozen=True):
 
     secrets: Secrets
     problems: Sequence[str]
+    journal: Path | None
+    """the journal whose unfinished removals name the nodes that are not read"""
     decoders: Decoders = field(default_factory=Decoders)
 
     async def observe(self, request: Request) -> Cluster:
@@ -81,7 +90,10 @@ class _LiveObserver(Struct, frozen=True):
     async def _prepared(self, request: Request) -> Request:
         """Free the memory of earlier samples, and return the request for the next one."""
         free_earlier_samples()
-        return await _with_current_addresses(replace(request, decoders=self.decoders))
+        request = await _with_current_addresses(replace(request, decoders=self.decoders))
+        if self.journal and any(work.command == REMOVE_NODE for _, work in abandoned_work(self.journal)):
+            return without_removed_nodes(request, await observe(request, self.secrets), self.journal)
+        return request
 
 
 async def _with_current_addresses(request: Request) -> Request:

@@ -1,4 +1,4 @@
-"""Names the work of an interrupted `restart`, `fix` or `join` in a report, as long as some of it is left."""
+"""Names the work of an interrupted command in a report, as long as some of it is left."""
 
 from __future__ import annotations
 
@@ -12,21 +12,25 @@ from symphony_doctor.changes.join.record import Phase, RecordFile
 from symphony_doctor.changes.repairs.actions.procedure import is_irreversible, is_repeatable
 from symphony_doctor.changes.session import journal as journals
 from symphony_doctor.changes.session.journal import Journal, JournalEntry, last_entry_by_step
-from symphony_doctor.changes.session.unfinished_work import PlannedWork, current_work, left_down
+from symphony_doctor.changes.session.runner.record import RESUMABLE_SECONDS
+from symphony_doctor.changes.session.unfinished_work import REMOVE_NODE, PlannedWork, current_work, left_down
 from symphony_doctor.common.errors import InputError
 from symphony_doctor.legacy.unmarked_copies import unmarked_copy_warning
 from symphony_doctor.model.action import PROCEDURE
-from symphony_doctor.model.cluster import Cluster
+from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.command import shell_line
 from symphony_doctor.model.lookup import items_of
+from symphony_doctor.model.quorum import quorum_of
 from symphony_doctor.model.report import CheckStatus, Report, UnfinishedCommand
 from symphony_doctor.model.words import join_names
 from symphony_doctor.remedies.containers import needs_second_pod, pod_of
 from symphony_doctor.safety.recovery import still_runs
+from symphony_doctor.safety.removal import find_node
+from symphony_doctor.sources.request import Request
 
 
 def with_unfinished(report: Report, cluster: Cluster, journal: Path) -> Report:
-    """Add to a report the interrupted calls of `restart`, `fix` and `join` that the ``journal`` directory records.
+    """Add to a report the interrupted commands that the ``journal`` directory records.
 
     Calls that continue each other have the same job, and only the newest one with work left is listed.
     """
@@ -36,11 +40,49 @@ def with_unfinished(report: Report, cluster: Cluster, journal: Path) -> Report:
             unfinished = _describe_restart(work, cluster)
         elif work.command == "join":
             unfinished = _describe_join(work, journal)
+        elif work.command == REMOVE_NODE:
+            unfinished = _describe_removal(work, cluster)
         else:
             unfinished = _describe_fix(work, report, cluster, journal)
         if unfinished is not None:
             newest_by_job.setdefault((work.command, work.job), unfinished)
     return replace(report, unfinished=tuple(newest_by_job.values()))
+
+
+def without_removed_nodes(request: Request, cluster: Cluster, journal: Path) -> Request:
+    """Return the request without the directories of the nodes that an unfinished `remove-node` has removed as peers.
+
+    Such a node must not count as down: every remedy would bring it back.
+    """
+    removed_places = set()
+    for work in current_work(cluster, journal):
+        node = find_node(cluster, work.job) if work.command == REMOVE_NODE else None
+        if node is not None and _is_removed(node, work, cluster):
+            removed_places.add(node.directory)
+    remaining = tuple(directory for directory in request.directories if directory.place not in removed_places)
+    # on the removed node itself, its directory is the only way to the others
+    return replace(request, directories=remaining) if remaining and remaining != request.directories else request
+
+
+def _is_removed(node: Node, work: PlannedWork, cluster: Cluster) -> bool:
+    return node.name not in quorum_of(cluster).members and node.name in left_down(work, cluster)
+
+
+def _describe_removal(work: PlannedWork, cluster: Cluster) -> UnfinishedCommand | None:
+    """Describe how far an interrupted `remove-node` has come; ``None`` if the operator has kept the node after all."""
+    node = find_node(cluster, work.job)
+    down = left_down(work, cluster)
+    if node is None or _is_removed(node, work, cluster):
+        state = f"{work.job} has left the cluster. Never start it: it would delete its streams"
+    elif node.name in down:
+        state = f"{work.job} is stopped, and still a peer"
+    elif cluster.observed_at - work.at < RESUMABLE_SECONDS:
+        state = f"{work.job} is still a peer"
+    else:
+        return None
+    if others := [name for name in down if node is None or name != node.name]:
+        state += f". {_still_down_text(others)}"
+    return _unfinished_command(work, state, work.arguments)
 
 
 def _describe_restart(work: PlannedWork, cluster: Cluster) -> UnfinishedCommand | None:

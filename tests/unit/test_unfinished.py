@@ -33,11 +33,12 @@ from symphony_doctor.output.reports.json_v1 import schema, to_json
 from symphony_doctor.safety.gate import AcceptedRisks
 from symphony_doctor.safety.recovery import server_id
 from symphony_doctor.sources.node.directory import NodeDirectory
+from symphony_doctor.sources.request import Request
 from symphony_doctor.testing import NOW, changed, healthy, log
 from symphony_doctor.workflows.begun_work import FixWork, restart_work
 from symphony_doctor.workflows.fix.restarts import Restarts
 from symphony_doctor.workflows.restart import RestartOptions, RollingRestart
-from symphony_doctor.workflows.unfinished import with_unfinished
+from symphony_doctor.workflows.unfinished import with_unfinished, without_removed_nodes
 from tests.support.sessions import NO_FINDINGS, FakeSession, without
 
 CLUSTER = healthy()
@@ -89,6 +90,44 @@ def restarted(cluster: Cluster, *names: str) -> Cluster:
 
 def down_since(started_at: float) -> Cluster:
     return changed(without(CLUSTER, "node2"), "node2", log=Seen((replace(log("node2"), started_at=started_at),), ""))
+
+
+FOUR = healthy(4)
+REMOVAL = PlannedWork(
+    command="remove-node",
+    identity=identity_of(FOUR),
+    at=NOW - 60,
+    job="node4",
+    arguments=("remove-node", "node4", "--ssh"),
+    nodes=("node4", "node1", "node2", "node3"),
+)
+LEFT = "node4 has left the cluster. Never start it: it would delete its streams"
+
+
+def with_stopped_node4(cluster: Cluster) -> Cluster:
+    node = replace(without(FOUR, "node4").node("node4"), jetstream=NOT_ASKED, log=NOT_ASKED, directory="/node4")
+    return replace(cluster, nodes=(*cluster.nodes[:3], node))
+
+
+@pytest.mark.parametrize(
+    ("cluster", "age", "state", "is_read"),
+    [
+        (FOUR, 60, "node4 is still a peer", True),
+        (FOUR, RESUMABLE_SECONDS, None, True),
+        (with_stopped_node4(FOUR), 60, "node4 is stopped, and still a peer", True),
+        (with_stopped_node4(CLUSTER), 60, LEFT, False),
+        (with_stopped_node4(CLUSTER), RESUMABLE_SECONDS, LEFT, False),
+        (CLUSTER, 60, LEFT, True),
+    ],
+    ids=["running", "given up", "stopped", "removed", "removed long ago", "not named"],
+)
+def test_a_removal_is_named_and_its_removed_node_is_not_read(
+    tmp_path: Path, cluster: Cluster, age: float, state: str | None, *, is_read: bool
+) -> None:
+    abandon(tmp_path, replace(REMOVAL, at=NOW - age))
+    assert notices(tmp_path, cluster) == ([(state, "symphony-doctor remove-node node4 --ssh")] if state else [])
+    request = Request(directories=(NodeDirectory(Path("/node1")), NodeDirectory(Path("/node4"))))
+    assert len(without_removed_nodes(request, cluster, tmp_path).directories) == (2 if is_read else 1)
 
 
 def test_a_repair_continues_with_the_restore_points_that_it_has_left(tmp_path: Path) -> None:

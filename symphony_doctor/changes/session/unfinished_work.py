@@ -29,12 +29,14 @@ from symphony_doctor.model.evidence import EvidenceState, Missing
 from symphony_doctor.model.keys import system_account
 from symphony_doctor.model.lookup import items_of
 
+REMOVE_NODE: Final = "remove-node"
+
 _PATTERN: Final = "unfinished-*.json"
 _MAX_BYTES: Final = 4 * 1024 * 1024
 
 
 class PlannedWork(Struct, frozen=True, kw_only=True):
-    """The planned work of a command. ``command`` is ``restart``, ``fix`` or ``join``, and ``at`` is in Unix seconds."""
+    """The planned work of ``restart``, ``fix``, ``join`` or ``remove-node``. ``at`` is in Unix seconds."""
 
     command: str
     identity: str
@@ -108,8 +110,8 @@ def left_down(work: PlannedWork, cluster: Cluster) -> list[str]:
 
 
 def is_expired(work: PlannedWork, now: float) -> bool:
-    """Tell whether work is too old to be continued."""
-    return abs(now - work.at) >= RESUMABLE_SECONDS
+    """Tell whether work is too old to be continued. A removal never is, because its node must not start again."""
+    return work.command != REMOVE_NODE and abs(now - work.at) >= RESUMABLE_SECONDS
 
 
 def _read_unlocked(directory: Path) -> Iterator[tuple[Path, PlannedWork]]:
