@@ -15,13 +15,13 @@ from typing import Final
 from msgspec import Struct
 
 from symphony_doctor.changes.nodes import files
+from symphony_doctor.changes.nodes.raft_logs import groups_with_purge
 from symphony_doctor.changes.nodes.restore_points import list_streams
-from symphony_doctor.changes.nodes.shell import COPY_SECONDS, NodeFailed, NodeShell
+from symphony_doctor.changes.nodes.shell import NodeFailed, NodeShell
 from symphony_doctor.changes.session.server_resources import node_at, store_of
 from symphony_doctor.changes.session.start_protection import StartRisks, lack_of_room_for_copy
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.steps import BackupLocation
-from symphony_doctor.remedies.scripts import script
 from symphony_doctor.safety.node_store import StreamKey, backup_base_path, will_be_clustered
 from symphony_doctor.safety.store_damage import GROUP_NAME, StoreDamages, TornStream
 
@@ -82,10 +82,8 @@ async def _with_purge_on(node: Node, shell: NodeShell | None, streams: Collectio
     store = store_of(shell, node) if shell is not None else ""
     if shell is None or not store:
         return set(group_by_stream)
-    groups = "".join(f"{group}\n" for group in set(group_by_stream.values())).encode()
     try:
-        output = await shell.run(script("find_purges"), store, what="read Raft logs", data=groups, seconds=COPY_SECONDS)
+        found = await groups_with_purge(shell, store, set(group_by_stream.values()))
     except NodeFailed:
         return set(group_by_stream)
-    found = output.decode().split()
     return {key for key, group in group_by_stream.items() if group in found}
