@@ -74,6 +74,7 @@ from symphony_doctor.remedies.scaling import FIX_REPLICAS, Scalings
 from symphony_doctor.remedies.surroundings import NatsCliAccess, Surroundings, with_observed_facts
 from symphony_doctor.safety.file_damage import is_not_set_up
 from symphony_doctor.safety.node_store import link_or_mount_paths
+from symphony_doctor.safety.risky_start import needs_protection
 
 CONFIGURATION: Final = ("symphony.config", "nats.config")
 
@@ -195,6 +196,7 @@ class _CommandBuilder:
         """the nodes on which an earlier command has written credentials of the system account"""
         self._is_relative = False
         """a path of the current step is relative, because its node's directory is unknown"""
+        self._earlier_steps: list[AnyStep] = []
         self._manager = renderer.manager
 
     def build(self, steps: Iterable[AnyStep]) -> tuple[Command, ...]:
@@ -206,6 +208,7 @@ class _CommandBuilder:
         rendered: list[Command] = []
         for step in self._renderer.scalings.resolved(_without_refused_steps(steps)):
             commands = self._commands_with_details(step)
+            self._earlier_steps.append(step)
             if step.is_joined and _can_append_to_last_line(commands, rendered):
                 # the command goes on the line of the previous one, and runs only if that succeeds
                 rendered[-1] = replace(rendered[-1], then=commands[0].arguments)
@@ -256,6 +259,8 @@ class _CommandBuilder:
     def _commands(self, step: AnyStep) -> Iterable[Command]:  # noqa: C901, PLR0912 - one case for each type
         """Return the commands for one step, by its type. The caller adds the step's node and heading to them."""
         match step:
+            case Start() if self._is_risky_start(step):
+                return (self._doctor(Doctor("fix", ("--restart",))),)
             case Stop() | Start() | Restart():
                 return self._control(step)
             case OkToStop():
@@ -305,6 +310,13 @@ class _CommandBuilder:
                 return (step.command,)
             case _:
                 assert_never(step)
+
+    def _is_risky_start(self, step: Start) -> bool:
+        """Tell whether a start needs the protection of `fix`. Kubernetes starts its pods without that."""
+        node = self._renderer.cluster.node(step.node or "")
+        if node is None or self._manager(step.node).program is ManagerKind.KUBERNETES:
+            return False
+        return needs_protection(self._renderer.cluster, node, self._earlier_steps)
 
     def _change_owner(self, step: ChangeOwner) -> Iterable[Command]:
         """Return the commands that change the owner of a path. In Kubernetes, that takes a second pod run as root."""

@@ -19,6 +19,7 @@ from symphony_doctor.model.lookup import meta_leader, meta_view, reported_stream
 from symphony_doctor.model.names import is_account_key
 from symphony_doctor.model.raft import peer_id
 from symphony_doctor.model.steps import AnyStep, CopyFiles, Edit, Move, MoveAside, MoveTorn
+from symphony_doctor.safety.empty_start import at_risk_in_start
 from symphony_doctor.safety.gate import Gate
 from symphony_doctor.safety.node_store import (
     StreamKey,
@@ -29,6 +30,7 @@ from symphony_doctor.safety.node_store import (
     stream_directories,
 )
 from symphony_doctor.safety.second_copies import last_server_name
+from symphony_doctor.safety.store_damage import StoreDamages
 
 
 class LastRun(Struct, frozen=True):
@@ -123,6 +125,26 @@ def changed_in_place(steps: Iterable[AnyStep]) -> frozenset[str]:
             case MoveTorn() | Edit(change=SettingChange(key="server_name" | "system_account")):
                 changed_nodes.add(step.node)
     return frozenset(name for name in changed_nodes - nodes_with_replaced_store if name)
+
+
+def needs_protection(cluster: Cluster, node: Node, earlier_steps: Collection[AnyStep]) -> bool:
+    """Tell whether only the doctor can start a node safely, after the ``earlier_steps`` of a printed remedy.
+
+    That is so if the node has replicas without their Raft log, or must copy interest streams into an empty store.
+    """
+    own_steps = [step for step in earlier_steps if step.node == node.name]
+    if any(isinstance(step, MoveAside) and step.path.endswith("/_js_") for step in own_steps):
+        return any(node.name in stream.listed_by for stream in cluster.streams)
+    gets_store = any(isinstance(step, CopyFiles) and "jetstream" in str(step.path) for step in earlier_steps)
+    if gets_store or any(isinstance(step, Move | Edit) for step in own_steps):
+        return False  # the node starts with other files than the snapshot has
+    if at_risk_in_start(cluster, node):
+        return True
+    layout = node.store.value.layout if isinstance(node.store, Seen) else None
+    if layout is None:
+        return False
+    unlogged = StoreDamages(cluster).without_log(node, layout.raft_groups)
+    return not stream_directories(node).isdisjoint(replica.key for replica in unlogged)
 
 
 def assigned_streams(cluster: Cluster) -> set[StreamKey]:
