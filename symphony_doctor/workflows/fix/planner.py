@@ -28,6 +28,7 @@ from symphony_doctor.model.keys import has_system_key, system_account
 from symphony_doctor.model.plan import Permit, PlannedRestart, PlannedStep, RefusedStep, RepairPlan
 from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.model.steps import ChangeOwner
+from symphony_doctor.safety.empty_start import absent_interest_streams, at_risk_in_start
 from symphony_doctor.safety.empty_voters import empty_voters
 from symphony_doctor.safety.gate import AcceptedRisks, Gate, GateRefusal, RefusalKind
 from symphony_doctor.safety.lost_machines import is_host_unreachable
@@ -67,6 +68,8 @@ class WholePlan(Struct, frozen=True):
     """the findings whose repair becomes possible through the steps of this plan"""
     foresees_key: bool = False
     """these need a signing key for the system account"""
+    copies_interest_streams: bool = False
+    """a node starts without its interest streams, and only the system account can protect their new replicas"""
 
     @property
     def controls_nodes(self) -> bool:
@@ -86,9 +89,9 @@ class WholePlan(Struct, frozen=True):
         """Tell whether the plan needs a login to the system account, for which a signing key must be added first.
 
         The ``waiting`` steps and the ``deferred`` findings wait for that login. A restart can need it for its safety
-        check.
+        check, and so does the start of an empty node.
         """
-        if self.waiting or self.deferred:
+        if self.waiting or self.deferred or self.copies_interest_streams:
             return True
         return any(Permit.SYSTEM_KEY in restart.permits for restart in self.restarts)
 
@@ -325,6 +328,8 @@ class Planner:
             # Hide the refusal of an action if a restart repairs its finding anyway. With --lost, the user sees all
             # refusals.
             plan = _without_needless_refusals(plan, restarts)
+        interest_accounts = self._accounts_copied_by_empty_nodes(plan, restarts)
+        keyless_accounts.update(account for account in interest_accounts if not access.has_key(account, self.cluster))
         needed_permits = self._needed_permits(plan, restarts, deferred, keyless_accounts)
         return WholePlan(
             plan=plan,
@@ -333,7 +338,19 @@ class Planner:
             deferred=deferred,
             permits=permits & needed_permits,
             covered=covered_ids,
+            copies_interest_streams=gets_key and bool(interest_accounts),
         )
+
+    def _accounts_copied_by_empty_nodes(self, plan: RepairPlan, restarts: Iterable[PlannedRestart]) -> set[str]:
+        """Return the accounts of the interest streams that the empty or rebuilt nodes of a plan get at their start."""
+        started = {restart.node for restart in restarts if restart.is_possible}
+        started.update(*(planned.step.stops for planned in plan.steps))
+        rebuilt = {planned.step.rebuilds for planned in plan.steps}
+        accounts: set[str] = set()
+        for node in self.cluster.nodes:
+            if node.name in rebuilt or (node.name in started and at_risk_in_start(self.cluster, node)):
+                accounts.update(stream.account for stream in absent_interest_streams(self.cluster, node))
+        return accounts
 
     def _fit_plan_to_restarts(
         self,

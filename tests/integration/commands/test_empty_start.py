@@ -31,11 +31,29 @@ def lab(start):
     asyncio.run(Lab.open(lab.root).stop())
 
 
-def test_without_a_login_the_node_starts_with_a_warning(lab):
-    done = Repairer(lab).fix("--yes", "--restart", "--service", lab_service(lab.root))
+def test_without_a_login_the_node_starts_only_after_its_name_is_confirmed(lab):
+    arguments = ("--yes", "--restart", "--service", lab_service(lab.root))
+    refused = Repairer(lab).fix(*arguments)
+    output = " ".join((refused.stdout + refused.stderr).split())
+    assert (refused.returncode, (lab.root / "node3" / "storage").exists()) == (1, False), output
+    assert "can get only a part of these interest streams: EVENTS" in output
+    done = Repairer(lab).fix(*arguments, "--yes-destructive", "node3")
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
+@pytest.mark.parametrize("is_blank", [False, True], ids=["without store", "blank"])
+def test_the_offered_repair_gets_the_system_account_with_that_start(lab, is_blank):
+    if is_blank:
+        config = lab.root / "node3" / "nats.config"
+        config.write_text(config.read_text().partition("operator: ")[0] + 'operator: "')
+        shutil.rmtree(lab.root / "node3" / "accounts")
+    doctor = Repairer(lab)
+    arguments = ["fix", "--no-inventory", "--restart", "--service", lab_service(lab.root), "--yes"]
+    arguments += [f"--node={node.directory}" for node in lab.nodes]
+    done = doctor.call(*arguments, "--system-key", "--temporary-keys")
     output = " ".join((done.stdout + done.stderr).split())
-    assert done.returncode == 0, output
-    assert "New replicas can lack messages of these interest streams: EVENTS" in output
+    assert (done.returncode, "3 servers accepted the key" in output) == (0, True), output
+    assert "node3 reads it at its next start, so it needs no further restart" in output
 
 
 def test_after_a_failed_start_the_streams_have_their_retention_again(lab):
