@@ -9,13 +9,15 @@ from typing import Final
 from msgspec.structs import replace
 
 from symphony_doctor.changes.join.text import wrapped
-from symphony_doctor.changes.session.session import ChangeSession, Declined
+from symphony_doctor.changes.session.session import ChangeSession
 from symphony_doctor.changes.session.system_access import (
     PUSH_ONLY,
     KeyPlan,
     adding_key,
     lacks_system_account,
+    loss_of_key_restart,
     plan_key,
+    require_accepted_loss,
     unread_key_candidates,
 )
 from symphony_doctor.formats.printable import one_line
@@ -26,7 +28,6 @@ from symphony_doctor.model.keys import push_cost, trusted_signers
 from symphony_doctor.model.offers import ssh_options
 from symphony_doctor.model.words import plural
 from symphony_doctor.output.reports._summary import access_problems
-from symphony_doctor.safety.gate import Gate
 from symphony_doctor.safety.system_account_restart import is_cut_off
 from symphony_doctor.workflows.next_command import has_other_hosts
 
@@ -178,16 +179,14 @@ async def get_system_account(
         reason = plan.reason if is_alone else refusal_with_next_command(session, plan, missing_options)
         raise RepairRefused(reason)
 
-    # restarting the plan's node can lose the messages of streams in memory, which the user must confirm separately
-    may_lose_data = not is_alone and _has_unconfirmed_loss(session, plan)
     if not session.dialogue.can_ask:
-        missing_options += _options_instead_of_questions(session, plan, may_lose_data=may_lose_data)
+        missing_options += _options_instead_of_questions(session, plan)
     if is_alone:
         plan = _plan_for_primary_of_join(session, plan)
 
     _show_plan(session, (*plan.lines, next_work, *keys_lines(session, accounts)))
     _require_permission(session, missing_options, wanted)
-    await _confirm_and_add_key(session, plan, may_lose_data=may_lose_data)
+    await _confirm_and_add_key(session, plan)
 
 
 def _plan_key_without(session: ChangeSession, lost: Sequence[str]) -> KeyPlan | Refusal:
@@ -216,26 +215,24 @@ def _require_permission(session: ChangeSession, missing_options: Sequence[str], 
         raise RepairRefused(f"no access to the system account. Nothing was changed. {command}")
 
 
-async def _confirm_and_add_key(session: ChangeSession, plan: KeyPlan, *, may_lose_data: bool) -> None:
+async def _confirm_and_add_key(session: ChangeSession, plan: KeyPlan) -> None:
     """Apply the plan that adds a signing key to the system account. Raise ``Declined`` if the user does not agree.
 
-    If the restart ``may_lose_data``, the user must confirm that loss first. The plan was shown together with the
+    If the restart can lose data, the user must confirm that loss first. The plan was shown together with the
     command's own work, so the command's next plan does not ask for a confirmation again.
     """
-    dialogue = session.dialogue
-    if may_lose_data and not dialogue.agrees_to_loss("Streams in memory lose their messages", plan.node):
-        raise Declined("Nothing was changed")
+    require_accepted_loss(session, plan)
     async with session.change() as change, adding_key(change, plan):
-        dialogue.notify("The key stays, however the rest of the plan ends.\n")
+        session.dialogue.notify("The key stays, however the rest of the plan ends.\n")
     session.confirm_next_plan()
 
 
-def _options_instead_of_questions(session: ChangeSession, plan: KeyPlan, *, may_lose_data: bool) -> list[str]:
+def _options_instead_of_questions(session: ChangeSession, plan: KeyPlan) -> list[str]:
     """Return the options still needed to accept the pause and the data loss of a restart, when nobody can be asked."""
     options = []
     if plan.pauses and not session.options.allow_pause:
         options.append("--allow-pause")
-    if may_lose_data:
+    if plan.node not in session.options.confirmed and loss_of_key_restart(session.cluster, plan.node):
         options.append(f"--yes-destructive={plan.node}")
     return options
 
@@ -256,16 +253,6 @@ def _missing_key_options(session: ChangeSession, accounts: Sequence[str]) -> lis
     if not session.options.temporary_keys and accounts_needing_keys(session, accounts):
         missing.append("--temporary-keys")
     return missing
-
-
-def _has_unconfirmed_loss(session: ChangeSession, plan: KeyPlan) -> bool:
-    """Tell whether the plan restarts a cluster's only node and may lose data, without ``--yes-destructive``."""
-    if session.cluster.size != 1 or not plan.node:
-        return False
-    consequences = Gate(session.cluster).stopping((plan.node,))
-    # the memory streams of other accounts can be unknown
-    may_lose_data = bool(consequences.lost or consequences.unknown)
-    return may_lose_data and plan.node not in session.options.confirmed
 
 
 def _show_plan(session: ChangeSession, steps: Iterable[str]) -> None:

@@ -12,25 +12,28 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from symphony_doctor.changes.jetstream.login import LoginEndpoint
+from symphony_doctor.changes.nodes import files
 from symphony_doctor.changes.nodes.shell import NodeFailed, NodeShell
 from symphony_doctor.changes.session import journal as journals
 from symphony_doctor.changes.session import system_key
 from symphony_doctor.changes.session.access import RepairAccess
 from symphony_doctor.changes.session.restarter import Restarter, operation_for
-from symphony_doctor.changes.session.session import ChangeSession, ClusterChanged, ConfirmedChange
+from symphony_doctor.changes.session.server_resources import config_of
+from symphony_doctor.changes.session.session import ChangeSession, ClusterChanged, ConfirmedChange, Declined
 from symphony_doctor.common.errors import NotDoneError
 from symphony_doctor.common.polling import poll
 from symphony_doctor.formats.nats import nkey
 from symphony_doctor.model.action import Refusal, RepairFailed, RepairRefused
 from symphony_doctor.model.cluster import Cluster, Node
-from symphony_doctor.model.command import Operation, doctor_line, repair_advice
+from symphony_doctor.model.command import Operation, confirmation, doctor_line, repair_advice
 from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.identity import Token
 from symphony_doctor.model.keys import newest_token, system_account
-from symphony_doctor.model.lookup import by_key, items_of
+from symphony_doctor.model.lookup import by_key, items_of, node_of
 from symphony_doctor.model.membership import is_unformed
 from symphony_doctor.model.offers import node_options
 from symphony_doctor.model.words import first_few, join_names, plural
+from symphony_doctor.safety.empty_start import absent_interest_streams, at_risk_in_start
 from symphony_doctor.safety.gate import Gate, RefusalKind, causes_of
 from symphony_doctor.safety.lost_machines import is_host_unreachable
 from symphony_doctor.safety.pending_edits import edits_of_operator
@@ -167,7 +170,8 @@ def plan_key(
 
     candidates = _controllable_nodes(cluster, access, shells)
     without_resolver = [node.name for node in cluster.nodes if node.is_up and _has_no_full_resolver(node)]
-    plan = _plan_with_existing_restart(restarting, candidates, without_resolver)
+    blank = [name for name, candidate in candidates.items() if _awaits_rebuild(cluster, candidate.node)]
+    plan = _plan_with_existing_restart(restarting, candidates, (*without_resolver, *blank))
     if plan is not None:
         return plan
     if without_resolver:
@@ -258,6 +262,11 @@ def _restart_cost(gate: Gate, access: RepairAccess, node: Node) -> tuple[bool, i
     paused_count = len(impact.unavailable) + len(impact.stopped_consumers)
     is_remote = node.name in access.remote
     return is_serving, paused_count, is_remote
+
+
+def _awaits_rebuild(cluster: Cluster, node: Node) -> bool:
+    """Tell whether a node that lacks interest streams has no resolver directory until its files are rebuilt."""
+    return node.is_down and not system_key.has_resolver(node) and bool(absent_interest_streams(cluster, node))
 
 
 def _has_no_full_resolver(node: Node) -> bool:
@@ -381,7 +390,9 @@ def _restart_lines(gate: Gate, node: Node, shell: NodeShell) -> Iterator[str]:
     if not node.is_up:
         return
     if size == 1:
-        yield f"Symphony is unavailable while {name} restarts, and streams in memory lose their messages."
+        yield f"Symphony is unavailable while {name} restarts."
+        if loss := loss_of_key_restart(gate.cluster, name):
+            yield f"{loss}."
         return
     yield f"The clients of {name} reconnect; {impact.peers_left} of {size} nodes remain up."
     paused = [unavailable.stream.name for unavailable in impact.unavailable]
@@ -412,6 +423,25 @@ async def adding_key(change: ConfirmedChange, plan: KeyPlan) -> AsyncIterator[No
         await addition.finish()
     finally:
         addition.cancel()
+
+
+def loss_of_key_restart(cluster: Cluster, name: str) -> str:
+    """Return a sentence on the data that the restart of a single server for the key can lose; empty if it has none."""
+    if cluster.size != 1 or not name or not node_of(cluster, name).is_up:
+        return ""
+    effects = Gate(cluster).stopping((name,))
+    if effects.lost:
+        return f"The restart of {name} loses {first_few([copy.words for copy in effects.lost], 5)}"
+    if effects.unknown:
+        return f"The restart of {name} empties all streams in memory. Only the system account can list them"
+    return ""
+
+
+def require_accepted_loss(session: ChangeSession, plan: KeyPlan) -> None:
+    """Raise ``Declined`` if the restart for the key can lose data, and the user does not confirm the node's name."""
+    loss = loss_of_key_restart(session.cluster, plan.node)
+    if loss and not session.confirms_loss(plan.node, loss):
+        raise Declined(f"{loss}. To accept that, use {confirmation(plan.node)}")
 
 
 async def _restart_for_key(change: ConfirmedChange, plan: KeyPlan) -> None:
@@ -482,7 +512,7 @@ class KeyAddition:
         """
         async with self._reporting_failure():
             node = self._session.cluster.node(self._plan.node)
-            if node is not None and _has_no_full_resolver(node):
+            if node is not None and (_has_no_full_resolver(node) or _awaits_rebuild(self._session.cluster, node)):
                 # the JWT cannot be written yet: the caller configures the resolver directory before that start
                 self._session.key_starts[node.name] = self._around_start
                 return
@@ -498,6 +528,7 @@ class KeyAddition:
                         await self._session.diagnose()
                         return
             if self._plan.node:
+                require_accepted_loss(self._session, self._plan)
                 self._session.key_starts[self._plan.node] = self._around_start
             elif not self._needs_push:
                 # no push was begun, and the plan has no node that could load the key
@@ -525,15 +556,33 @@ class KeyAddition:
     async def _around_start(self) -> AsyncIterator[None]:
         """Write the JWT with the key before the block starts the node, and push it to the other servers afterwards."""
         async with self._reporting_failure():
+            await self._make_resolver_directory()
             await self._load_key()
             self._begin_step()
             await self._key.write()
             self._needs_push = True
+        cluster = self._session.cluster
+        if not self._needs_push and at_risk_in_start(cluster, node_of(cluster, self._plan.node)):
+            raise KeyFailed(f"{self._plan.node} was not started: its empty store needs the system account")
         yield
         # false if the write has failed and `_reporting_failure` has only printed that
         if self._needs_push:
             with suppress(RepairRefused, RepairFailed):  # ``finish`` tries again, and reports
                 await self._push_when_accepted(_START_SECONDS)
+
+    async def _make_resolver_directory(self) -> None:
+        """Create the resolver directory of a blank node. Its server would do that too late for the key."""
+        session = self._session
+        node = node_of(session.cluster, self._plan.node)
+        config = config_of(node)
+        directory = config.resolver.directory if config and config.resolver else None
+        shell = session.shells.get(node.name)
+        if directory is None or shell is None or not _awaits_rebuild(session.cluster, node):
+            return
+        is_located = isinstance(node.account_files, Missing) and node.account_files.is_absence
+        path = shell.path(node.account_files.where) if is_located else shell.data_path(directory.value)
+        await files.make_directories(shell, path)
+        await session.observe()
 
     async def _remove_if_isolated(self, push_failure: str) -> None:
         """After a failed push, remove the new key and raise ``RepairFailed`` if only one server accepts it.

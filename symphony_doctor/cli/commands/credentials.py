@@ -11,7 +11,7 @@ import click
 from symphony_doctor.changes.session.repair_options import RepairOptions
 from symphony_doctor.cli.option_groups import GroupedCommand
 from symphony_doctor.cli.options import FORCE, OUTPUT
-from symphony_doctor.cli.repair_options import DRY_RUN, SERVICE, YES, change_options
+from symphony_doctor.cli.repair_options import DRY_RUN, SERVICE, YES, YES_DESTRUCTIVE, change_options
 from symphony_doctor.cli.request import ClusterOptions, request_of
 from symphony_doctor.cli.target_options import INVENTORY, NODES
 from symphony_doctor.cli.time_options import DURATION
@@ -29,7 +29,12 @@ _REPAIR_LIFETIME_SECONDS: Final = 3600.0
 @click.option("--repair", is_flag=True, help="Allow changes, too: push JWTs, remove peers, move leaders.")
 @click.option("--expires", type=DURATION, metavar="D", help="Lifetime, such as 90d.  [default: none; 1h with --repair]")
 @FORCE.but(help="Replace a file that the doctor did not write.")
-@change_options(DRY_RUN, YES, SERVICE)
+@change_options(
+    DRY_RUN,
+    YES,
+    YES_DESTRUCTIVE.but(metavar="NODE", help="Let the restart of a single instance empty its streams in memory."),
+    SERVICE,
+)
 @NODES.plus(*INVENTORY)
 def command(
     target: ClusterOptions,

@@ -67,7 +67,8 @@ def test_the_offered_join_gets_its_access_from_the_seed_of_the_operator(start: C
     places = [lab.root / each for each in NODES]
     refused = doctor("join", *places, "--service", lab_service(lab.root), "--journal", lab.root / "journal")
     _, *offered = shlex.split(refused.err.splitlines()[-1])
-    assert (refused.status, offered[-3:], lab.nodes[0].pid) == (2, ["--system-key", "--temporary-keys", "--yes"], pid)
+    needed = ["--system-key", "--temporary-keys", "--yes-destructive=node1", "--yes"]
+    assert (refused.status, offered[-4:], lab.nodes[0].pid) == (2, needed, pid)
     try:
         done = asyncio.run(commands.run([str(PROGRAM), *offered]))
     finally:

@@ -1,20 +1,24 @@
 """The session of a change, on clusters that are made by hand: its locks, and the gate at the moment of a stop."""
 
 import re
+from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 import symphony_doctor
 from symphony_doctor.changes.nodes import services
 from symphony_doctor.changes.nodes.shell import NodeShell
 from symphony_doctor.changes.session.lock import locked
-from symphony_doctor.changes.session.session import ClusterChanged, GateRefused
+from symphony_doctor.changes.session.session import ClusterChanged, Declined, GateRefused
+from symphony_doctor.changes.session.system_access import KeyPlan, require_accepted_loss
 from symphony_doctor.common.errors import LockedError, UsageError
 from symphony_doctor.model.command import Operation
+from symphony_doctor.model.evidence import NOT_ASKED
 from symphony_doctor.safety.gate import AcceptedRisks, Gate, RefusalKind
 from symphony_doctor.sources.node.directory import NodeDirectory
-from symphony_doctor.testing import healthy
+from symphony_doctor.testing import changed, healthy
 from tests.support.sessions import NO_FINDINGS, FakeSession, without
 from tests.support.virtual_time import run
 from tests.unit.held_streams import NODES, holding, stream
@@ -117,3 +121,12 @@ def test_only_the_frame_makes_a_change():
     sources = Path(symphony_doctor.__file__).parent.rglob("*.py")
     users = (path for path in sources if path.name == "session.py" or "changes.session" in path.read_text())
     assert [path.name for path in users if re.search(r"\bConfirmedChange\(", path.read_text())] == ["session.py"]
+
+
+@pytest.mark.parametrize("is_confirmed", [False, True])
+def test_the_restart_of_a_single_server_for_the_key_needs_its_name(tmp_path, is_confirmed):
+    cluster = changed(healthy(1), "node1", jetstream=NOT_ASKED)
+    session = FakeSession(tmp_path, (NO_FINDINGS, cluster))
+    session.options = replace(session.options, confirmed=frozenset({"node1"} if is_confirmed else ()))
+    with nullcontext() if is_confirmed else pytest.raises(Declined, match=r"in memory.*--yes-destructive node1"):
+        require_accepted_loss(session, KeyPlan("node1", is_extra=True, lines=()))
