@@ -147,7 +147,7 @@ from symphony_doctor.safety.scaling import is_single_by_rule
 from symphony_doctor.safety.second_copies import second_copies
 from symphony_doctor.safety.separation import separated_nodes
 from symphony_doctor.safety.store_damage import GROUP_NAME, StoreDamage, StoreDamages
-from symphony_doctor.safety.system_account_restart import replicas_with_gaps, uncompared_replicas
+from symphony_doctor.safety.system_account_restart import incomplete_replicas
 from symphony_doctor.safety.tls_nodes import with_wrong_name
 from symphony_doctor.safety.unit_faults import UnitFault, blocking_unit_fault, unit_faults
 from symphony_doctor.safety.vanished_stores import CATCH_UP_SECONDS, VanishedStores
@@ -335,6 +335,7 @@ __all__ = [
     "held_by",
     "host_port",
     "identity_in",
+    "incomplete_replicas",
     "instances_with_data",
     "is_absent",
     "is_default_store",
@@ -395,7 +396,6 @@ __all__ = [
     "remove_byte_order_mark",
     "remove_file",
     "replicas_with",
-    "replicas_with_gaps",
     "reported_at",
     "reported_streams",
     "require",
@@ -423,7 +423,6 @@ __all__ = [
     "stored_subjects",
     "timing",
     "tls_protections",
-    "uncompared_replicas",
     "unit_faults",
     "unit_of",
     "unit_start",

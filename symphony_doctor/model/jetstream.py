@@ -246,11 +246,11 @@ class Store(Struct, frozen=True):
     is_resolver_fixed: bool = False
     """the node's directory of account JWTs is known to be a symbolic link or a mount point"""
     began_at: float = 0.0
-    """when its server first joined the meta group, in Unix seconds. Only for single replicas and interest streams"""
+    """when its server first joined the meta group, in Unix seconds. Only read for single replicas"""
     recreated: tuple[Position, ...] = ()
     """the streams with one replica that are older than the store and came back empty, each with its first message"""
     oldest_interest_messages: tuple[Position, ...] = ()
-    """of a sample of the interest streams. Read only if another store is newer, and no server reports its replicas"""
+    """empty, except in a bundle of release 0.6.0 or earlier"""
 
 
 class Replica(Struct, frozen=True, gc=False):

@@ -71,7 +71,7 @@ NEW_META_GROUP: Final = "new meta group"
 SLOW_CLIENT: Final = "client consumer"  # words that --anonymize keeps; its ``peer`` is HOST,ACCOUNT,NAME
 QUOTA: Final = "quota"
 INTERNAL_CLIENT_CLOSED: Final = "stream client closed"  # by the connection limit of its account
-INDEX_REBUILT: Final = "stream index"  # its ``peer`` is the stream's name; the line names no account
+INDEX_REBUILT: Final = "stream index"
 START_FAILED: Final = "start failed"  # by systemd; its ``peer`` tells the steps of one attempt apart
 ROUTE_ENDED: Final = "route closed"  # its ``peer`` is the server that closed the route, as at its shutdown
 

@@ -8,7 +8,7 @@ from typing import TypeVar
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.evidence import Evidence, Seen
 from symphony_doctor.model.jetstream import Consumer, MetaView, Stream, StreamState
-from symphony_doctor.model.log import INDEX_REBUILT, FatalReason, Log, LogKind, RepeatedLine
+from symphony_doctor.model.log import FatalReason, Log, RepeatedLine
 from symphony_doctor.model.server import Route
 
 K = TypeVar("K")
@@ -145,21 +145,6 @@ def logged_errors(node: Node) -> list[RepeatedLine]:
         lines += log.repeated or ()
         lines += log.last_errors
     return sorted(lines, key=lambda line: max(line.times, default=0.0))
-
-
-def streams_with_rebuilt_index(logs: Evidence[tuple[Log, ...]]) -> frozenset[str]:
-    """Return the names of the streams whose message blocks did not match their index at the server's last start.
-
-    The server continues with the messages that the blocks have. That is harmless after a crash. If a block was deleted
-    or truncated, the replica keeps a gap.
-    """
-    names = set()
-    for log in items_of(logs):
-        for event in log.events:
-            is_rebuild = event.kind is LogKind.OTHER and event.about == INDEX_REBUILT
-            if is_rebuild and event.peer:
-                names.add(event.peer)  # for this event, it is the name of the stream
-    return frozenset(names)
 
 
 def ends_abruptly(logs: Evidence[tuple[Log, ...]]) -> bool:

@@ -86,8 +86,8 @@ class StoredCopy(Struct, frozen=True, gc=False):
 class StoredCopies(Struct, frozen=True):
     """The verified replicas of a node.
 
-    Unless ``is_requested``, these are only small ones: Symphony's buckets, and streams whose index a server has
-    rebuilt. ``names`` are the streams that were asked for; none for all.
+    Unless ``is_requested``, these are only small ones, such as Symphony's buckets.
+    ``names`` are the streams that were asked for; none for all.
     """
 
     copies: tuple[StoredCopy, ...]

@@ -12,7 +12,6 @@ from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.command import Operation
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.jetstream import Replica, Stream, StreamState, unlisted_accounts
-from symphony_doctor.model.lookup import streams_with_rebuilt_index
 from symphony_doctor.model.mirroring import is_system_view
 from symphony_doctor.model.quorum import has_gateways, quorum_of
 from symphony_doctor.model.raft import peer_id
@@ -124,45 +123,14 @@ def _why_unfit_to_load_key(cluster: Cluster, node: Node) -> str:
     return ""
 
 
-def uncompared_replicas(cluster: Cluster, node: Node) -> tuple[StreamKey, ...]:
-    """Return the streams of which a running node may lack messages, by the traces on its disk.
+def incomplete_replicas(node: Node) -> tuple[StreamKey, ...]:
+    """Return the streams of which the store of a running node lacks messages.
 
-    The result is empty if the node's server reports its replicas, because these can then be compared.
+    The result is empty if the node's server reports its replicas, because these reports then decide.
     """
-    if not node.is_up or isinstance(node.jetstream, Seen) or not isinstance(node.store, Seen):
+    if not node.is_up or isinstance(node.jetstream, Seen) or not isinstance(node.stored_copies, Seen):
         return ()
-    return _copied_interest_streams(cluster, node) or replicas_with_gaps(node)
-
-
-def replicas_with_gaps(node: Node) -> tuple[StreamKey, ...]:
-    """Return the streams whose index a node has rebuilt, and whose blocks lack messages that other nodes store."""
-    if not isinstance(node.stored_copies, Seen):
-        return ()
-    reindexed = streams_with_rebuilt_index(node.log)
-    streams = []
-    for copy in node.stored_copies.value.copies:
-        # damage and other writes have their own findings
-        has_only_gaps = copy.affected.count > 0 and not copy.damage and not copy.is_contested
-        if has_only_gaps and copy.stream in reindexed:
-            streams.append(StreamKey(copy.account, copy.stream))
-    return tuple(streams)
-
-
-def _copied_interest_streams(cluster: Cluster, node: Node) -> tuple[StreamKey, ...]:
-    """Return the interest streams on a node that have messages from before the node's store began.
-
-    Its server had to copy these messages from its peers, and may have dropped some.
-    """
-    store_began_at = node.store.get().began_at
-    streams = set()
-    for other in cluster.nodes:
-        other_store = other.store.value if isinstance(other.store, Seen) else None
-        if other_store is None or other_store.began_at >= store_began_at - timing.CLOCK_TOLERANCE:
-            continue  # only an older store can have such messages
-        for oldest_message in other_store.oldest_interest_messages:
-            if oldest_message.written_at < store_began_at:
-                streams.add(StreamKey(oldest_message.account, oldest_message.stream))
-    return tuple(sorted(streams & set(stream_directories(node))))
+    return tuple(StreamKey(copy.account, copy.stream) for copy in node.stored_copies.value.counted if copy.is_faulty)
 
 
 def _risk_of_incomplete_leader(cluster: Cluster, node: Node) -> str:
@@ -170,10 +138,10 @@ def _risk_of_incomplete_leader(cluster: Cluster, node: Node) -> str:
 
     Empty if no node has such a replica, or if this node has one itself.
     """
-    if not node.is_up or uncompared_replicas(cluster, node):
+    if not node.is_up or incomplete_replicas(node):
         return ""
     for other in cluster.nodes:
-        if streams := uncompared_replicas(cluster, other):
+        if streams := incomplete_replicas(other):
             return f"{other.name} may lack messages of {streams[0].name}, and could become its leader"
     return ""
 

@@ -164,6 +164,11 @@ class _Collector:
         # timeout would end the connection to a slow host.
         verifying_request = replace(request, seconds=self._longest_timeout)
         verified_files = await with_stored_copies(verifying_request, files, responses, self._hosts, self._mask)
+        are_replicas_unreported = not request.network or store_state.is_unlisted(responses)
+        if are_replicas_unreported and request.read_data and request.verification is None and len(files) > 1:
+            from symphony_doctor.sources.content.store_comparison import with_compared_replicas  # noqa: PLC0415 - few runs need it
+
+            verified_files = await with_compared_replicas(verifying_request, verified_files, responses, self._hosts)
         verified_files = [replace(node, nats_config=config_by_place[node.directory]) for node in verified_files]
         # record in each certificate chain which of its signers the doctor trusts
         return with_trust([*verified_files, *other_inputs, *responses], request.tls.authority)

@@ -5,8 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import re
-import shutil
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -15,7 +13,6 @@ import pytest
 
 from symphony_doctor.formats.nats import jwt
 from symphony_doctor.lab import buckets, control
-from symphony_doctor.model import timing
 from tests.support.program import Done
 from tests.support.terminal import on_terminal
 
@@ -240,24 +237,28 @@ async def _remove_peer(lab: HostLab, name: str) -> None:
         await buckets.request(system, "SERVER.REMOVE", {"peer": name}, within=30)
 
 
-async def fill_interest_stream(lab: HostLab) -> None:
+async def fill_three_blocks(lab: HostLab) -> None:
     async with lab.client("alice") as client:
-        await buckets.create_streams(client, [{"name": "EVENTS", "retention": "interest", "num_replicas": 3}])
-        consumer = {"stream_name": "EVENTS", "config": {"durable_name": "mail", "ack_policy": "explicit"}}
-        await buckets.request(client, "CONSUMER.CREATE.EVENTS.mail", consumer)
-        await buckets.put(client, "EVENTS", b"pending", within=30)
+        await buckets.create_streams(client, [{"name": "EVENTS", "num_replicas": 3}])
+        for _ in range(48):
+            await buckets.put(client, "EVENTS", bytes(500_000), within=30)
 
 
-def test_dl011_fault_a_node_copies_an_interest_stream_into_an_empty_store(lab: HostLab) -> None:
-    """The offered command restarts that node, although another one is local, and then the replicas are compared."""
+def test_dl011_fault_a_node_has_lost_a_block_two_restarts_ago(lab: HostLab) -> None:
+    """The offered command restarts that node, although another one is local, and then repairs the replica."""
     node1 = lab["node1"]
-    asyncio.run(fill_interest_stream(lab))
+    asyncio.run(fill_three_blocks(lab))
     access_to_all = "--ssh --timeout 30s"
-    assert roots(node1.doctor(f"run --json --wait 60s {access_to_all}")) == []
+    whole = node1.doctor(f"run --wait 60s {access_to_all}")
+    assert (whole.status, "Healthy as seen without the system account" in whole.out) == (0, True), whole.out
 
     lab["node3"].sh("systemctl stop symphony")
-    time.sleep(2 * timing.CLOCK_TOLERANCE)
-    shutil.rmtree(lab.node("node3").directory / "storage" / "jetstream")
+    (block,) = lab.node("node3").directory.glob("storage/jetstream/*/streams/EVENTS/msgs/2.blk")
+    block.unlink()
+    lab["node3"].sh("systemctl start symphony")
+    lab.follow_services()
+    asyncio.run(lab.wait_healthy())
+    lab["node3"].sh("systemctl stop symphony")
     lab["node3"].sh("systemctl start symphony")
     lab.follow_services()
     asyncio.run(lab.wait_healthy())

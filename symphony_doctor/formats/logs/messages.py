@@ -487,8 +487,6 @@ def _reload_fact(message: str) -> HistoryFact:
 
 
 _STREAM: Final = r"'([^']{1,255} > [^']{1,510})'"
-_STREAM_FILES: Final = r"Filestore \[(?!_meta_\]|[SC]-R\d{1,2}[FM]-)([^\]\s]{1,255})\]"
-"""Excludes the logs of Raft groups, which the server keeps like streams."""
 
 _START_FAILURES: Final = (
     "Failed at step ", "Failed to load environment files", "Control process exited", "start operation timed out",
@@ -543,7 +541,7 @@ MESSAGES: Final = (
     MessageRule(_failed_store, ("no space left on device",), history=_full_disk),
     MessageRule(INTERNAL_CLIENT_CLOSED, ("JETSTREAM - maximum account active connections exceeded",)),
     MessageRule(LogKind.FILES, ("too many open files",)),
-    MessageRule(INDEX_REBUILT, ("Recovering stream state from index errored",), _STREAM_FILES),
+    MessageRule(INDEX_REBUILT, ("Recovering stream state from index errored",)),
     MessageRule(_refused_reload, ("Failed to reload server configuration",), history=_reload_fact),
     MessageRule(LogKind.STREAM_DELETED, ("Detected orphaned stream",), f"orphaned stream {_STREAM}",
             history=EntryKind.STREAM_DELETED),

@@ -38,6 +38,10 @@ class IndexedBlock(Struct, frozen=True):
     deleted: dict[int, bytes]
     size: int
     """bytes of the records that are not deleted"""
+    first_at: float = 0.0
+    last_at: float = 0.0
+    has_ttl: bool = False
+    """a message has its own time to live, or a schedule"""
 
     def is_deleted(self, sequence: int) -> bool:
         """Tell whether a sequence in the range has no message."""
@@ -59,6 +63,7 @@ class BlockIndex(Struct, frozen=True):
     blocks: tuple[IndexedBlock, ...]
     last_block: int
     last_checksum: bytes
+    last_at: float = 0.0
 
     def is_deleted(self, sequence: int) -> bool:
         """Tell whether a message had been removed. Return false for a message that is newer than the index."""
@@ -85,28 +90,48 @@ def parse(content: bytes) -> BlockIndex | None:
         return None
 
 
+def totals(content: bytes) -> tuple[int, int, int] | None:
+    """Read only the number of messages, and the first and the last sequence; ``None`` for another file."""
+    if len(content) < _SET_HEAD_BYTES or content[0] != _MAGIC:
+        return None
+    try:
+        return _IndexReader(content).totals()
+    except (IndexError, ValueError):
+        return None
+
+
+def _seconds(number: int) -> float:
+    """Convert nanoseconds that Go has written as a signed varint."""
+    return (number >> 1 ^ -(number & 1)) / 1e9
+
+
 class _IndexReader:
     def __init__(self, content: bytes) -> None:
         self._content = content
         self._version = content[1]
         self._offset = 2
 
+    def totals(self) -> tuple[int, int, int]:
+        """Read the number of messages, and the first and the last sequence."""
+        messages, _bytes, first, _first_time, last = self._read_numbers(5)
+        return messages, first, last
+
     def index(self) -> BlockIndex:
         """Read the whole file, and return the state of the stream without its empty blocks.
 
         Raises ``IndexError``, ``ValueError`` or ``struct.error`` if the file is cut off or damaged.
         """
-        _messages, _bytes, first, _first_time, last, _last_time = self._read_numbers(6)
+        _messages, _bytes, first, first_time, last, last_time = self._read_numbers(6)
         self._skip_subjects()
         block_count = self._read_number()
-        blocks = [self._read_block() for _ in range(block_count)]
+        blocks = [self._read_block(_seconds(first_time)) for _ in range(block_count)]
         last_block = self._read_number()
         last_checksum = self._read_bytes(_CHECKSUM_BYTES)
         # only the checksum of the file itself follows
         if self._offset + _CHECKSUM_BYTES != len(self._content):
             raise ValueError("the file does not end after its checksum")
         blocks_with_messages = tuple(block for block in blocks if 0 < block.first <= block.last)
-        return BlockIndex(first, last, blocks_with_messages, last_block, last_checksum)
+        return BlockIndex(first, last, blocks_with_messages, last_block, last_checksum, _seconds(last_time))
 
     def _skip_subjects(self) -> None:
         """Skip the table of subjects: for each its name, its number of messages, and its first and last block."""
@@ -120,18 +145,20 @@ class _IndexReader:
             if has_last_block:
                 self._read_number()
 
-    def _read_block(self) -> IndexedBlock:
+    def _read_block(self, base_time: float) -> IndexedBlock:
         """Read the description of one block. If it has deleted messages, their sequences follow as a set of bitmaps."""
-        number, size, first, _first_time, last, _last_time, deleted_count = self._read_numbers(7)
-        self._read_numbers(min(self._version - 1, 2))  # versions 2 and 3 each add a counter
+        number, size, first, first_time, last, last_time, deleted_count = self._read_numbers(7)
+        # versions 2 and 3 each add a counter: of the messages with a time to live, and of those with a schedule
+        has_ttl = any(self._read_numbers(min(self._version - 1, 2)))
+        times = base_time + _seconds(first_time), base_time + _seconds(last_time)
         if not deleted_count:
-            return IndexedBlock(number, first, last, {}, size)
+            return IndexedBlock(number, first, last, {}, size, *times, has_ttl)
         head = self._read_bytes(_SET_HEAD_BYTES)
         if not head.startswith(_SET_MAGIC):
             raise ValueError("unknown encoding of a set")
         bitmap_count = int.from_bytes(head[2:6], "little")
         bitmaps = self._read_bytes(bitmap_count * _NODE.size)
-        return IndexedBlock(number, first, last, dict(_NODE.iter_unpack(bitmaps)), size)
+        return IndexedBlock(number, first, last, dict(_NODE.iter_unpack(bitmaps)), size, *times, has_ttl)
 
     def _read_numbers(self, count: int) -> list[int]:
         return [self._read_number() for _ in range(count)]

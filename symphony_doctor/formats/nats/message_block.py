@@ -30,6 +30,7 @@ EMPTY_RECORD_BYTES: Final = RECORD_HEAD.size + RECORD_CHECKSUM_BYTES
 _LENGTH: Final = struct.Struct("<I")
 HAS_HEADERS: Final = 1 << 31
 TOMBSTONE: Final = 1 << 62
+_ERASED: Final = 1 << 63
 END_OF_HEADERS: Final = b"\r\n\r\n"
 
 _MAX_BATCH_RECORDS: Final = 32_768
@@ -83,6 +84,8 @@ class MessageBlock:
         self.sequences = array("Q")
         self.offsets = array("L")
         self.deleted = array("Q")
+        self.last_erased = 0
+        """the highest sequence whose content the server has overwritten; not set by ``scan``"""
         self.damage: list[BlockDamage] = []
         self._key = checksum_key(stream, number)
         self._checksums = checksums
@@ -228,6 +231,9 @@ class MessageBlock:
         for offset, sequence in records:
             if sequence >= TOMBSTONE:
                 self.deleted.append(sequence % TOMBSTONE)
+                # a skipped sequence has the same flag, but an empty record
+                if sequence >= _ERASED and _LENGTH.unpack_from(self.data, offset)[0] > EMPTY_RECORD_BYTES:
+                    self.last_erased = max(self.last_erased, sequence % TOMBSTONE)
             elif sequence > last_sequence:  # the server ignores the others
                 last_sequence = sequence
                 self.sequences.append(sequence)

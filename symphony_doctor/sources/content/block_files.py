@@ -14,7 +14,9 @@ from symphony_doctor.sources.files.file_system import MAX_ENTRIES, FileSystem
 from symphony_doctor.sources.files.reading import read_failure
 
 _BLOCK_NAME: Final = lazy_pattern(r"([1-9][0-9]{0,9})\.blk")
-_LS_LINE: Final = lazy_pattern(r"(\S)\S+ +\d+ +\d+ +\d+ +(\d{1,18}) .*? \./([^/ ]+)/msgs(?:/([^/]+)| -> .*)?")
+_LS_LINE: Final = lazy_pattern(
+    r"(\S)\S+ +\d+ +\d+ +\d+ +(\d{1,18}) .*? \./((?:[^/ ]+/streams/)?[^/ ]+)/msgs(?:/([^/]+)| -> .*)?"
+)
 _SHA256SUM_LINE: Final = lazy_pattern(r"([0-9a-f]{64}) [ *](?:-|\./([^/ ]+)/msgs/([^/]+))")
 
 
@@ -35,7 +37,10 @@ class BlockFiles(Protocol):
     is_local: bool
 
     def listings(self, folder: str, streams: Sequence[str]) -> list[Listing]:
-        """List the blocks of some streams in the ``streams`` directory of an account, sorted by number."""
+        """List the blocks of some streams, sorted by number.
+
+        ``folder`` is the ``streams`` directory of an account, or else the store, with names like ``ACCOUNT/streams/X``.
+        """
 
     def read(self, path: str, limit: int) -> Evidence[bytes]:
         """Read a file of at most ``limit`` bytes."""

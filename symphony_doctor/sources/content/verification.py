@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import concurrent.futures
 import time
-from collections import Counter
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
@@ -22,7 +21,7 @@ from msgspec.structs import replace
 from symphony_doctor.model import timing
 from symphony_doctor.model.evidence import NOT_ASKED, Evidence, Missing, Reason, Seen
 from symphony_doctor.model.jetstream import StreamConfig, StreamDirectory, StreamState
-from symphony_doctor.model.lookup import by_key, ends_abruptly, items_of, streams_with_rebuilt_index
+from symphony_doctor.model.lookup import by_key, ends_abruptly, items_of
 from symphony_doctor.model.policy import SYSTEM_BUCKETS
 from symphony_doctor.model.stored_copy import Affected, BlockDamage, StoredCopies, StoredCopy, is_named
 from symphony_doctor.sources.content.block_files import BlockFiles, Listing, LocalBlocks, RemoteBlocks
@@ -40,12 +39,6 @@ from symphony_doctor.sources.request import Request, Verification
 _MAX_BYTES_IN_DIAGNOSIS: Final = 1024 * 1024
 """Bytes of a bucket's blocks on one node up to which a diagnosis verifies it."""
 
-_MAX_REINDEXED: Final = 50
-"""Streams with a rebuilt index that a diagnosis verifies."""
-
-_MAX_BYTES_WITH_MISSING_BLOCK: Final = 256 * 1024 * 1024
-"""The limit of a diagnosis if such a stream lacks a block on one node. The hosts hash the equal blocks."""
-
 _MAX_SUSPECT_STREAMS: Final = 200
 _MAX_SUSPECT_BYTES: Final = 32 * 1024 * 1024
 """The suspect streams that a diagnosis lists, and the bytes of all their replicas that it verifies."""
@@ -53,7 +46,7 @@ _MAX_SUSPECT_BYTES: Final = 32 * 1024 * 1024
 _MAX_BYTES_WITH_DIGEST: Final = 64 * 1024
 """Bytes of a block up to which a remote listing includes its digest. `--rate` does not limit these reads."""
 
-_STREAMS_PER_LISTING: Final = 200
+STREAMS_PER_LISTING: Final = 200
 _PAUSE: Final = 0.5
 """Seconds before the second reading: a server writes a message to its file within milliseconds."""
 
@@ -76,16 +69,16 @@ async def with_stored_copies(
 ) -> list[NodeFiles]:
     """Verify the message blocks of the chosen streams, and return each node with the results for its replicas.
 
-    `verify` chooses streams by name. A diagnosis chooses the system buckets, streams whose index a server has
-    rebuilt, those of a server that has crashed, and those with a replica that ends early. What cannot be read is
-    missing with its reason; nothing raises.
+    `verify` chooses streams by name. A diagnosis chooses the system buckets, the streams of a server that has crashed,
+    and those with a replica that ends early. What cannot be read is missing with its reason; nothing raises.
     """
     if not request.read_data or not nodes:
         return list(nodes)
     effort = VerificationEffort(request.verification, request.control.progress)
     # the time for which the verifier may make no progress; `verify` (`is_requested`) allows more than a diagnosis
     seconds = max(request.seconds, _MAX_STALL_SECONDS) if effort.is_requested else request.seconds
-    stores = {node.place: _block_files(node, hosts, effort, seconds) for node in request.directories}
+    digest_limit = _MAX_BYTES_WITH_DIGEST if effort.is_requested else _MAX_BYTES_IN_DIAGNOSIS + 1
+    stores = {node.place: block_files_of(node, hosts, effort, seconds, digest_limit) for node in request.directories}
     verifier = _StoreVerifier(nodes, seen, stores, request.verification, effort, redact)
     verify = partial(_run_until_stalled, verifier, effort, seconds)
     # `do` shows the activity while it runs. Its result, a timeout or the user's interrupt, becomes the reason for each
@@ -116,10 +109,13 @@ async def _run_until_stalled(verifier: _StoreVerifier, effort: VerificationEffor
     return Missing.of(Reason.TIMED_OUT, detail="while reading message blocks")
 
 
-def _block_files(node: NodeDirectory, hosts: NodeHosts, effort: VerificationEffort, seconds: float) -> BlockFiles:
-    """Return the access to a node's message blocks, for use in the verifier's thread.
+def block_files_of(
+    node: NodeDirectory, hosts: NodeHosts, effort: VerificationEffort, seconds: float, digest_limit: int
+) -> BlockFiles:
+    """Return the access to a node's message blocks, for use in a thread.
 
     Requests to another host are passed to the event loop, which owns the connection. The thread waits for them.
+    For blocks below ``digest_limit`` bytes, a host sends the digest with the listing, which saves a round trip.
     """
     files = hosts.files(node)
     if node.host is None:
@@ -142,8 +138,6 @@ def _block_files(node: NodeDirectory, hosts: NodeHosts, effort: VerificationEffo
         except UnreachedError as error:
             return error.missing
 
-    # for blocks below this size, the host sends the digest with the listing, which saves a round trip for each
-    digest_limit = _MAX_BYTES_WITH_DIGEST if effort.is_requested else _MAX_BYTES_IN_DIAGNOSIS + 1
     return RemoteBlocks(ask, digest_limit)
 
 
@@ -172,7 +166,6 @@ class _StoreVerifier:
         # these streams are read whatever their size, as long as the spare bytes last
         self._spare_bytes = _MAX_SUSPECT_BYTES
         self._without_limit: set[_Key] = set()
-        self._reindexed = _reindexed_streams(nodes, answers)
         self._schedule_replicas(nodes, answers, stores)
 
     def _schedule_replicas(
@@ -205,7 +198,7 @@ class _StoreVerifier:
         if self._verification is not None:
             return is_named(stream, self._verification.names)
         key = (account, stream)
-        return stream in SYSTEM_BUCKETS or key in self._reindexed or key in self._suspect
+        return stream in SYSTEM_BUCKETS or key in self._suspect
 
     def _add(
         self,
@@ -305,8 +298,8 @@ class _StoreVerifier:
         listings: dict[tuple[str, _Key], Listing] = {}
         for (place, folder), keys in keys_by_folder.items():
             files = replicas[place, keys[0]].files
-            for start in range(0, len(keys), _STREAMS_PER_LISTING):
-                batch = keys[start : start + _STREAMS_PER_LISTING]
+            for start in range(0, len(keys), STREAMS_PER_LISTING):
+                batch = keys[start : start + STREAMS_PER_LISTING]
                 names = [name for _, name in batch]
                 # no bytes are read; this shows the progress, and raises if the verification was stopped
                 self._effort.spend(names[0], 0)
@@ -357,20 +350,16 @@ class _StoreVerifier:
     def _readers(self, key: _Key, listed: Sequence[tuple[ReplicaDirectory, Listing]]) -> list[ReplicaReader]:
         """Return a reader for each replica that can be verified, and record the reason for each other one.
 
-        A diagnosis skips large replicas. Its limit is higher if a server has rebuilt the index and a block is missing.
+        A diagnosis skips large replicas.
         """
         _, stream = key
-        max_bytes = _MAX_BYTES_IN_DIAGNOSIS
-        # A rebuilt index together with a missing block suggests lost messages, which is worth a longer read.
-        if key in self._reindexed and _is_block_missing(listing for _, listing in listed):
-            max_bytes = _MAX_BYTES_WITH_MISSING_BLOCK
         # `_verification` holds the options of `verify`, which has no size limit; it is None in a diagnosis
         has_limit = self._verification is None and key not in self._without_limit
         readers = []
         for replica, listing in listed:
             if isinstance(listing, Missing):
                 self._results[replica.place][key] = StoredCopy(*key, unverified=listing)
-            elif has_limit and _total_bytes(listing) > max_bytes:
+            elif has_limit and _total_bytes(listing) > _MAX_BYTES_IN_DIAGNOSIS:
                 self._results[replica.place][key] = StoredCopy(*key, unverified=_too_large(stream))
             else:
                 readers.append(ReplicaReader(replica, listing.value))
@@ -524,43 +513,6 @@ def _streams_of_crashed_servers(nodes: Iterable[NodeFiles], attempts: Iterable[S
             loading.update(*(log.loading for log in items_of(node.log)))
     keys.sort(key=lambda key: " > ".join(key) not in loading)
     return frozenset(keys[:_MAX_SUSPECT_STREAMS])
-
-
-def _reindexed_streams(nodes: Iterable[NodeFiles], answers: Iterable[ServerAnswers]) -> frozenset[_Key]:
-    """Return the first few replicated streams whose index a running server has rebuilt, according to its log.
-
-    Servers that report the state of their replicas are skipped, because check JS016 finds diverged replicas by
-    comparing those reports.
-    """
-    unreported = {server.directory for server in answers if not isinstance(server.jetstream, Seen)}
-    keys: set[_Key] = set()
-    for node in nodes:
-        if node.directory in unreported:
-            keys.update(_reindexed_replicas_on(node))
-    return frozenset(sorted(keys)[:_MAX_REINDEXED])
-
-
-def _reindexed_replicas_on(node: NodeFiles) -> Iterator[_Key]:
-    """Yield the replicated streams on a node whose index was rebuilt. The log names no account, so any counts."""
-    names = streams_with_rebuilt_index(node.log)
-    for directory in items_of(node.stream_directories):
-        if directory.name in names and directory.config is not None and directory.config.num_replicas > 1:
-            yield directory.account, directory.name
-
-
-def _is_block_missing(listings: Iterable[Listing]) -> bool:
-    """Tell whether exactly one replica lacks the number of a block, although all have a later one.
-
-    That is only a reason to compare the messages: replicas can number their blocks differently.
-    """
-    replica_count = 0
-    replicas_by_number: Counter[int] = Counter()
-    for listing in listings:
-        if isinstance(listing, Seen):
-            replica_count += 1
-            replicas_by_number.update({block.number for block in listing.value})
-    last_shared = max((number for number, count in replicas_by_number.items() if count == replica_count), default=0)
-    return any(number < last_shared and count == replica_count - 1 for number, count in replicas_by_number.items())
 
 
 def _comparable_groups(replicas: list[ReplicaDirectory]) -> Iterator[list[ReplicaDirectory]]:

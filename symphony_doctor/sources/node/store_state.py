@@ -43,12 +43,6 @@ from symphony_doctor.model.unloaded import missed_streams
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.files.file_system import MAX_ENTRIES, FileSystem, UnreachedError
 from symphony_doctor.sources.node.recreated_streams import single_replicas, with_recreated
-from symphony_doctor.sources.node.refilled_streams import (
-    interest_replicas,
-    older_stores,
-    with_beginning,
-    with_oldest_messages,
-)
 from symphony_doctor.sources.node.store import LARGEST_BLOCK, MAX_SAMPLED_STREAMS, META_LIMIT, block_names, unused_store
 from symphony_doctor.sources.node.stream_configs import StreamConfigReader
 from symphony_doctor.sources.observation import NodeFiles, Observation, RouteProbe, server_answers_in
@@ -223,20 +217,9 @@ async def with_states(
     # if the doctor does not use the network, it does not notice a running server.
     if are_servers_unqueried or is_changing or is_stopped:
         await stores.reconcile_listings(may_add=are_servers_unqueried)
-    await _add_evidence_of_loss(stores, is_stopped=is_stopped, are_servers_unqueried=are_servers_unqueried)
-    return stores.nodes
-
-
-async def _add_evidence_of_loss(stores: _StoreStates, *, is_stopped: bool, are_servers_unqueried: bool) -> None:
-    """Add to the ``stores`` what shows lost or endangered data.
-
-    That is the streams that no meta group knows, and the single replicas that came back empty. If running servers
-    cannot be queried, it is also the oldest messages of interest streams, which a replica in a newer store may lack.
-    """
     await stores.add_unassigned_streams(is_stopped=is_stopped)
     await stores.add_recreated_streams()
-    if are_servers_unqueried:
-        await stores.add_oldest_interest_messages()
+    return stores.nodes
 
 
 class _StoreStates:
@@ -308,12 +291,6 @@ class _StoreStates:
         assignments = _newest_assignments(self.nodes)
         replica_nodes = [node for node in self._nodes_with_meta if single_replicas(node, assignments)]
         await self.extend(replica_nodes, partial(with_recreated, assignments))
-
-    async def add_oldest_interest_messages(self) -> None:
-        """Add when each store with interest streams began, and to the older stores their oldest such messages."""
-        replica_nodes = [node for node in self._nodes_with_meta if interest_replicas(node)]
-        await self.extend(replica_nodes, with_beginning)
-        await self.extend(older_stores(self.nodes), with_oldest_messages)
 
 
 def _metas_with_assignments(nodes: Iterable[NodeFiles]) -> list[MetaStore]:

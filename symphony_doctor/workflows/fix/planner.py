@@ -34,7 +34,7 @@ from symphony_doctor.safety.gate import AcceptedRisks, Gate, GateRefusal, Refusa
 from symphony_doctor.safety.lost_machines import is_host_unreachable
 from symphony_doctor.safety.rollouts import rollout_after_start
 from symphony_doctor.safety.scaled_down import dropped_pods
-from symphony_doctor.safety.system_account_restart import uncompared_replicas
+from symphony_doctor.safety.system_account_restart import incomplete_replicas
 from symphony_doctor.sources.nats.credentials import Credentials
 from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.fix.partial_edits import with_one_rebuild_each, without_edits, without_partial_edits
@@ -283,7 +283,7 @@ class Planner:
         avoided: set[str] = set()
         for reported in deferred:
             avoided.update(reported.finding.nodes)
-        avoided -= {node.name for node in self.cluster.nodes if uncompared_replicas(self.cluster, node)}
+        avoided -= {node.name for node in self.cluster.nodes if incomplete_replicas(node)}
         shells = {name: shell for name, shell in self._shells.items() if name not in avoided}
         return shells or self._shells
 

@@ -286,16 +286,6 @@ def test_a_new_message_needs_only_its_row(monkeypatch: pytest.MonkeyPatch) -> No
     assert {each.about for each in log.events} == {"slow-disk"}
 
 
-def test_many_rebuilt_indexes_name_only_streams_and_crowd_out_no_other_message() -> None:
-    names = ("_meta_", "S-R3F-0Umfy0Jr", "C-R3F-0Umfy0Jr", *(f"ORDERS{number}" for number in range(100)))
-    lines = [f"Filestore [{name}] Recovering stream state from index errored: prior state file" for name in names]
-    lines.append("10.0.0.2:6222 - rid:9 - Router connection closed: Client Closed - Remote: node2")
-    (log,) = digest("".join(stamped(at, line) for at, line in enumerate(lines)))
-    peers = {event.peer for event in log.events}
-    assert {"ORDERS0", "node2"} <= peers
-    assert peers.isdisjoint(names[:3])
-
-
 def test_the_search_finds_every_fragment_of_the_table() -> None:
     fragments = [fragment for row in messages.MESSAGES if row.states for fragment in row.fragments]
     assert [each for each in fragments if messages.finder(each.encode()) is None] == []
