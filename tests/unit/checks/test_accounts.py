@@ -51,7 +51,8 @@ def test_ac001_near_miss_deleted_account_and_copies(tmp_path: Path) -> None:
 @pytest.mark.parametrize(("seconds_later", "is_deleted"), [(60, True), (-60, False)])
 def test_the_request_of_a_deletion_covers_the_older_jwts(tmp_path, kind, seconds_later, is_deleted) -> None:
     tree = Tree(tmp_path)
-    key, seed = tree.user.key, tree.identity.operator_seed
+    key = tree.user.key
+    seed = tree.identity.operator_seed
     claims = {"sub": nkey.public_of_seed(seed), "nats": {"accounts": [key], "version": 2, **kind}}
     request = jwt_make.encode(claims, seed, issued_at=jwts.decode(tree.user.jwt).issued_at + seconds_later)
     for name in ("node1", "node2"):
