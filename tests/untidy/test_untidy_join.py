@@ -192,10 +192,9 @@ def test_an_undo_that_is_killed_loses_nothing(tmp_path: Path, moment: tuple[str,
 
 def test_an_undo_keeps_the_memory_streams_that_appear_while_another_node_stops(tmp_path: Path) -> None:
     """Only a stream on the very node that stops is lost, and the undo names it."""
-    streams = tuple(stream for stream in data.STREAMS if stream.name == "RECENT")
 
     async def scenario() -> None:
-        async with site.running(tmp_path / "lab", nodes=1, streams=streams) as one:
+        async with site.running(tmp_path / "lab", nodes=1) as one:
             assert _is_joined(await run_join(one))
             reached = one.root / "reached"
             created = one.root / "created"
