@@ -141,8 +141,8 @@ def needs_protection(cluster: Cluster, node: Node, earlier_steps: Collection[Any
     if at_risk_in_start(cluster, node):
         return True
     layout = node.store.value.layout if isinstance(node.store, Seen) else None
-    if layout is None:
-        return False
+    if layout is None or not Gate(cluster).has_quorum:
+        return False  # no peer can replace a replica, and the order of the printed starts can matter
     unlogged = StoreDamages(cluster).without_log(node, layout.raft_groups)
     return not stream_directories(node).isdisjoint(replica.key for replica in unlogged)
 
