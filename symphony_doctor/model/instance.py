@@ -162,3 +162,5 @@ class Instance(Struct, frozen=True):
     """the active units that systemd stops with this one, and does not start with it"""
     may_hit_start_limit: bool = False
     """the unit has failed, and systemd counts its starts for longer than the default 10 s"""
+    groups: tuple[int, ...] = ()
+    """the groups that its unit or its process gives the user"""

@@ -139,9 +139,9 @@ def remains_of(partial: str) -> tuple[str, str]:
 def copy(path: str, target: str, members: Sequence[str] = (), *, kept: str, is_on_one_host: bool) -> CopyCommands:
     """Return the commands that copy the directory ``path``, or only its ``members``, with owners and modes.
 
-    The copy is made under a temporary name, and takes the place of ``target`` only when it is verified. Symbolic
-    links are followed, so the copy shares no file with its source. Within one host it uses cp, and between hosts
-    tar.
+    The copy is made under a temporary name, and takes the place of ``target`` only when it is verified. The source is
+    read with the rights of its service. Symbolic links are followed, so the copy shares no file with its source.
+    The printed commands refuse a link below ``path`` instead.
 
     An existing target moves to the backup path ``kept``. If ``kept`` is empty, the copy fails if the target exists.
     A copy of ``members`` always needs that path.
@@ -191,7 +191,11 @@ def _stage_by_tar(path: str, partial: str, members: CommandArguments) -> tuple[C
 
     The source can be on another node. Each command runs on the target's node, and its ``feed`` on that of the source.
     """
-    archive = _reading("tar", "-C", path, "-chf", "-", *members)
+    # the printed command reads as root, so it follows no link
+    archive = FileCommand(
+        ("tar", "-C", path, "-cf", "-", *members),
+        script_command("as_service", path, "tar", "-chf", "-", *members).executed,
+    )
     checksums = script_command("list_checksums", path, *members)
     # If the source is in a backup, check first that this is not a symbolic link. The check must run on the source's
     # node, where only feeds run, so it is the feed of a `cat` that does nothing.

@@ -179,7 +179,8 @@ async def _read_node(node: ConfiguredNode) -> TlsNode | None:
 async def _read_file(node: ConfiguredNode, path: str, *, is_key: bool) -> RawFile:
     """Read a TLS file of a node, and note whether the server's user is denied access to it.
 
-    A private key never crosses SSH: only its public key is read.
+    A private key never crosses SSH: only its public key is read. A file with the wrong owner is read by root, only to
+    judge whether the service should get it.
     """
     shell = node.shell
     # the script prints nothing for an absent file; else its owner and mode, then "readable" if the doctor can read it
@@ -193,4 +194,4 @@ async def _read_file(node: ConfiguredNode, path: str, *, is_key: bool) -> RawFil
     if is_key and isinstance(shell.place.host, SshHost):
         public_key = await shell.run(f'{DEFINE_PUBLIC_KEY}; public_key "$1"', path, what=f"check {path}")
         return RawFile(path, public_key or Condition.UNKNOWN, is_denied)
-    return RawFile(path, await shell.read(path) or b"", is_denied)
+    return RawFile(path, await shell.read(path, as_service=not is_denied) or b"", is_denied)

@@ -14,7 +14,7 @@ from symphony_doctor.changes.derivation.node_files import NodeConfiguration, Pla
 from symphony_doctor.changes.jetstream.server_reports import StreamRecord
 from symphony_doctor.changes.join.context import JoinContext
 from symphony_doctor.changes.join.record import Phase
-from symphony_doctor.changes.nodes.places import locate, size_of
+from symphony_doctor.changes.nodes.places import locate, require_readable, size_of
 from symphony_doctor.common.errors import InputError
 from symphony_doctor.model.restore_points import PARTIAL_SUFFIX
 from symphony_doctor.remedies.file_commands import remains_of
@@ -38,6 +38,7 @@ class _Copy(Struct, frozen=True):
 async def require_room(receivers: Sequence[PlannedNode], streams: Iterable[StreamRecord], version: str) -> int:
     """Raise ``InputError`` unless each node has room for a copy of the first one's store. Return the store's size."""
     primary = receivers[0]
+    await require_readable(primary.shell, f"{primary.before.store}/jetstream")
     size = await size_of(primary.shell, f"{primary.before.store}/jetstream")
     if shortage := await _shortage([_Copy(node) for node in receivers], primary, size, streams, version):
         raise InputError(shortage)

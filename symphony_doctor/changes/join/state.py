@@ -20,6 +20,7 @@ from symphony_doctor.changes.nodes import files as node_files
 from symphony_doctor.changes.nodes.shell import NodeShell
 from symphony_doctor.formats.nats.first_meta_state import GROUP, Asset, StreamAssets
 from symphony_doctor.formats.position import NOT_JSON
+from symphony_doctor.remedies.scripts import script
 
 _MAX_DIRECTORIES_PER_COPY: Final = 100
 _NOT_CONFIG: Final = frozenset({"Created", "Name"})
@@ -35,12 +36,16 @@ class ChangedMeanwhile(Exception):  # noqa: N818 - named by what it is
 
 async def read_metafiles(shell: NodeShell, store: str, *, is_running: bool) -> dict[str, bytes]:
     """Return the meta.inf of each stream and consumer by its directory, such as ``ACCOUNT/streams/NAME``."""
-    script = (
-        'cd -- "$1/jetstream" 2>/dev/null || exit 0; for f in */streams/*/meta.inf */streams/*/obs/*/meta.inf; do '
-        '[ ! -f "$f" ] || printf "./%s\\0" "$f"; done | xargs -0 -r tar -chf - || [ -n "$2" ]'
+    pack = (
+        "for f in */streams/*/meta.inf */streams/*/obs/*/meta.inf; do "
+        '[ ! -f "$f" ] || printf "./%s\\0" "$f"; done | xargs -0 -r tar -chf - || [ -n "$0" ]'
     )
+    folder = f"{store}/jetstream"
+    if not await shell.exists(folder):
+        return {}
     # a running server removes consumers meanwhile
-    contents = await shell.read_archives(script, store, "running" if is_running else "", what=f"read {store}")
+    command = ("sh", "-c", pack, "running" if is_running else "")
+    contents = await shell.read_archives(script("as_service"), folder, *command, what=f"read {store}")
     return {path.removesuffix("/meta.inf"): content for path, content in contents.items()}
 
 

@@ -5,7 +5,8 @@ the
 old content or all of the new one. All paths are full paths, and every function raises ``NodeFailed``. The parameter
 ``kept`` is the path of the backup that gets the old content.
 
-The same ``scripts`` run on this machine, behind SSH and in containers. library_links.sh has their rules for links.
+The same ``scripts`` run on this machine, behind SSH and in containers. library_rights.sh has their rule for reads,
+and library_links.sh those for writes through links.
 """
 
 from __future__ import annotations
@@ -32,6 +33,8 @@ _COPY_ATTEMPTS: Final = 3
 """A source can change during its copy, as the account JWTs of a running peer do."""
 
 _MAX_PARTS_PER_COMMAND: Final = 200
+
+_STATUS: Final = 'stat -L -c %a:%U:%u:%G:%g -- "$1"'
 
 _ABSENT: Final = "absent"
 """The checksum of a file that does not exist."""
@@ -124,11 +127,10 @@ async def install(shell: NodeShell, file: FileCopy, kept: str) -> None:
     if file.source is None:
         await _run_script(shell, "give_file", file.path, kept, str(file.user), what=what)
         return
-    print_status_and_content = 'stat -L -c %a:%U:%u:%G:%g -- "$1" && cat -- "$1"'
-    output = await file.source.run(print_status_and_content, file.source_path, what=f"read {file.source_path}")
-    status_line, _, content = output.partition(b"\n")
-    mode, owner, owner_id, *group_name_and_id = status_line.decode().split(":")
-    # the servers may run as different users, and the source may be closed to its own server
+    status = await file.source.run(_STATUS, file.source_path, what=f"read {file.source_path}")
+    content = await file.source.run(script("read_file"), file.source_path, what=f"read {file.source_path}")
+    mode, owner, owner_id, *group_name_and_id = status.decode().strip().split(":")
+    # the servers may run as different users, and a group may open the source to its own server
     is_owned_by_root = owner_id == "0"
     if file.user and (not is_owned_by_root or cannot_read(file.user, 0, int(mode, 8))):
         owner = str(file.user)
@@ -151,7 +153,7 @@ async def write_directory(shell: NodeShell, path: str, contents: Mapping[str, by
     temporary_path = path + PARTIAL_SUFFIX
     what = f"write {path}"
     await _run_script(shell, "unpack_directory", temporary_path, str(len(contents)), what=what, data=packed.getvalue())
-    if await shell.read_tree(temporary_path) != contents:
+    if await shell.read_tree(temporary_path, as_service=False) != contents:
         raise shell.failure(f"cannot {what}: the written content differs")
     await _run_script(shell, "replace_directory", temporary_path, path, kept, what=what)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from typing import Final
 
 from msgspec import Struct
@@ -13,6 +14,13 @@ _KIB: Final = 1024
 
 _MEASURE: Final = 'for path; do du -skL "$path" 2>/dev/null | head -n 1 | cut -f 1; done'
 """Prints the size of each path that exists. Files of a running server can vanish meanwhile, which is not an error."""
+
+_CLOSED: Final = (
+    "find -L . -name lost+found -prune -o -exec sh -c '"
+    'for f; do [ -r "$f" ] || { [ ! -e "$f" ] && [ ! -L "$f" ]; } || [ -r "$f" ] || echo "$f"; done'
+    "' sh {} + 2>/dev/null | head -n 1"
+)
+"""Prints the first path that cannot be read. A running server can remove or replace a file meanwhile."""
 
 
 class PathLocation(Struct, frozen=True):
@@ -43,6 +51,18 @@ async def locate(shell: NodeShell, path: str) -> PathLocation:
         return PathLocation(real_path, broken_link, unwritable, unsafe_link, bool(mount_point), device, free_bytes)
     except ValueError:
         raise shell.failure(f"cannot find the free space of {path}") from None
+
+
+async def require_readable(shell: NodeShell, directory: str) -> None:
+    """Raise ``NodeFailed`` if a directory contains something that the service may not read, so that a copy fails."""
+    if not await shell.exists(directory):
+        return
+    what = f"copy {directory}"
+    closed = await shell.run(script("as_service"), directory, "sh", "-c", _CLOSED, what=what, seconds=COPY_SECONDS)
+    if closed:
+        path = directory + os.fsdecode(closed).strip().removeprefix(".")
+        reason = f"the user that runs Symphony cannot read {path}"
+        raise shell.failure(f"cannot {what}: {reason}. Remove it, or change its owner")
 
 
 async def size_of(shell: NodeShell, *paths: str) -> int:

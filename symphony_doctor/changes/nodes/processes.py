@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.changes.nodes.shell import NodeFailed, NodeShell
 from symphony_doctor.model.configuration import NatsConfig
+from symphony_doctor.remedies.scripts import script
 
 _LAST_LINES: Final = 5
 _LOG_SECONDS: Final = 10.0
@@ -178,8 +179,11 @@ class Launch(Struct, frozen=True):
         output = b""
         with suppress(NodeFailed):
             if self.log_size is not None:
-                script = f'tail -c +{self.log_size + 1} -- "$1" 2>/dev/null | tail -n {_LAST_LINES}'
-                output += await self.shell.run(script, self.log_file, what="read its log", seconds=_LOG_SECONDS)
+                tail = ("sh", "-c", f'tail -c +{self.log_size + 1} "$0" 2>/dev/null | tail -n {_LAST_LINES}')
+                with suppress(NodeFailed):  # the journal can still tell why the log is missing
+                    output += await self.shell.run(
+                        script("read_file"), self.log_file, *tail, what="read its log", seconds=_LOG_SECONDS
+                    )
             if unit := await unit_state(self.shell):
                 invocation = unit.get("InvocationID", "")
                 name = unit.get("Id", "")

@@ -35,10 +35,11 @@ from symphony_doctor.remedies.containers import (
 )
 from symphony_doctor.sources.child_start import child_process
 from symphony_doctor.sources.discovery.docker import DockerVolumes, docker_of
+from symphony_doctor.sources.files.service_user import ROOT
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.remote.container_host import ContainerHost, harmless_line
 from symphony_doctor.sources.remote.host import SshHost
-from symphony_doctor.sources.remote.remote_sudo import describe_sudo_failure, remote_command, remote_input, unlock_sudo
+from symphony_doctor.sources.remote.remote_sudo import REMOTE_COMMAND, describe_sudo_failure, remote_input, unlock_sudo
 from symphony_doctor.sources.remote.ssh_client import log_in, ssh_command, ssh_environment
 from symphony_doctor.sources.sudo_password import requires_password
 
@@ -49,6 +50,9 @@ CONTROL_SECONDS: Final = 300.0
 COPY_SECONDS: Final = 24 * 3600.0
 _IN_DIRECTORY: Final = 'cd -- "$1" && shift && exec "$@"'
 """Runs a program in a directory."""
+
+_READS_AS_SERVICE: Final = "$SERVICE_GROUPS"
+"""A part of each script that includes library_rights.sh."""
 
 _SEPARATOR: Final = "symphony-doctor-output"
 """The line that precedes the output of a script behind SSH. Earlier output comes from files such as .bashrc."""
@@ -238,22 +242,27 @@ class NodeShell(Struct, frozen=True):
             details = "".join(f"\n  {harmless_line(line)}" for line in lines)
             raise NodeFailed(printable(f"{self.name}: the command failed with status {status}{details}"))
 
-    async def read(self, path: str) -> bytes | None:
-        """Return the content of a file; ``None`` if it does not exist."""
-        status, output, errors = await self._run_unchecked(f'[ -e "$1" ] || exit {_ABSENT_STATUS}; cat -- "$1"', path)
+    async def read(self, path: str, *, as_service: bool = True) -> bytes | None:
+        """Return the content of a file; ``None`` if it does not exist.
+
+        Without ``as_service``, root uses its own rights. The content must then be neither copied nor shown.
+        """
+        script = scripts.script("read_file") if as_service else f'[ -e "$1" ] || exit {_ABSENT_STATUS}; cat -- "$1"'
+        status, output, errors = await self._run_unchecked(script, path)
         if status == _ABSENT_STATUS:
             return None
         if status:
             raise self.failure(f"cannot read {path}", errors)
         return output
 
-    async def read_tree(self, directory: str, pattern: str = "*") -> dict[str, bytes]:
+    async def read_tree(self, directory: str, pattern: str = "*", *, as_service: bool = True) -> dict[str, bytes]:
         """Return the files below a directory whose names match a pattern, by their relative paths."""
-        script = 'cd -- "$1" && find . -name lost+found -prune -o -name "$2" -type f -exec tar -cf - {} +'
+        find = ("sh", "-c", 'find . -name lost+found -prune -o -name "$0" -type f -exec tar -cf - {} +', pattern)
+        script, arguments = (scripts.script("as_service") if as_service else _IN_DIRECTORY), (directory, *find)
         with contextlib.suppress(NodeFailed):
             # try twice, because tar fails if a running server writes a file at that moment
-            return await self.read_archives(script, directory, pattern, what=f"read {directory}")
-        return await self.read_archives(script, directory, pattern, what=f"read {directory}")
+            return await self.read_archives(script, *arguments, what=f"read {directory}")
+        return await self.read_archives(script, *arguments, what=f"read {directory}")
 
     async def read_archives(self, script: str, *arguments: str, what: str) -> dict[str, bytes]:
         """Run a script that prints any number of tar archives, and return the content of their files by path.
@@ -402,13 +411,30 @@ class NodeShell(Struct, frozen=True):
     def command(self, script: str, arguments: tuple[str, ...]) -> tuple[tuple[str, ...], bytes]:
         """Return the command that runs a shell script on the node's host, and what its input must begin with."""
         host = self.place.host
+        if any(_READS_AS_SERVICE in word for word in (script, *arguments)):
+            script = f"export {shlex.join(self._service_variables)}; {script}"
         if isinstance(host, ContainerHost):
             return self._container_command(host, script, arguments), b""
         command = _sh_command(script, *arguments)
         if host is None:
             return command, b""
         first_input = remote_input(host, f"{_PRINT_SEPARATOR}exec {shlex.join(command)}")
-        return ssh_command(host, self.environment, remote_command(host)), first_input
+        return ssh_command(host, self.environment, REMOTE_COMMAND), first_input
+
+    @property
+    def _service_variables(self) -> tuple[str, ...]:
+        """Return the variables that tell library_rights.sh whose rights apply."""
+        user = self.place.service_user
+        container = self.place.container
+        is_root_container = container is not None and not container.is_unprivileged
+        # the shell in a container has the rights that the container gives its service
+        if user is None and (self.is_in_container or is_root_container):
+            user = ROOT
+        return (
+            f"NODE_DIRECTORY={self.directory}",
+            f"SERVICE_USER={user.number if user else ''}",
+            f"SERVICE_GROUPS={','.join(map(str, user.groups)) if user else ''}",
+        )
 
     def _container_command(self, host: ContainerHost, script: str, arguments: tuple[str, ...]) -> tuple[str, ...]:
         """Return the program and its arguments that run a shell script on the files of a container or a pod.

@@ -8,8 +8,8 @@ from typing import IO, Final
 
 from symphony_doctor.changes.nodes.shell import NodeShell
 from symphony_doctor.model.restore_points import KeptStream
+from symphony_doctor.remedies.scripts import script
 
-_PACK: Final = 'cd -- "$1" && shift && exec tar -chf - "$@"'
 _CHUNK_BYTES: Final = 1024 * 1024
 _MAX_IDLE_SECONDS: Final = 120.0
 _FILES_CHANGED: Final = 1
@@ -25,7 +25,7 @@ async def download(
     """
     failure = shell.failure(f"cannot read the streams in {folder}")
     paths = [f"./{stream.directory}" for stream in streams]
-    async with shell.started(_PACK, folder, *paths) as process:
+    async with shell.started(script("as_service"), folder, "tar", "-chf", "-", *paths) as process:
         if process.stdin is None or process.stdout is None:
             raise failure
         process.stdin.close()

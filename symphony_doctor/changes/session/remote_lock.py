@@ -114,7 +114,7 @@ async def _remove_orphan(shell: NodeShell) -> None:
     this_process = lock_owner()
     # leave a lock alone if it is absent, unreadable or malformed, or if its process cannot be tested
     with contextlib.suppress(NodeFailed, ValueError, KeyError, TypeError, OverflowError, PermissionError):
-        raw_content = await shell.read(path) or b""
+        raw_content = await shell.read(path, as_service=False) or b""
         content = raw_content.decode()
         owner = json.loads(content)
         if owner["host"] != this_process["host"] or owner["user"] != this_process["user"]:

@@ -18,6 +18,7 @@ from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.keys import system_account
 from symphony_doctor.remedies.containers import pod_of
+from symphony_doctor.sources.files.service_user import user_of
 from symphony_doctor.sources.nats.credentials import Credentials, Tls, by_account
 from symphony_doctor.sources.nats.own_users import REPAIR_SUBJECTS
 from symphony_doctor.sources.node.directory import NodeDirectory
@@ -126,7 +127,7 @@ def shells_of(request: Request, repair_options: RepairOptions, cluster: Cluster)
         if node.directory not in directory_by_location:
             continue
         named_place = replace(directory_by_location[node.directory], name=node.name)
-        place = with_working_directory(named_place, node)
+        place = with_service(named_place, node)
         service = repair_options.services.get(node.name) or default_service
         if not service:
             service = detected_services[node.directory] or likely_service(node, cluster.nodes)
@@ -134,8 +135,9 @@ def shells_of(request: Request, repair_options: RepairOptions, cluster: Cluster)
     return shells
 
 
-def with_working_directory(place: NodeDirectory, node: Node) -> NodeDirectory:
-    """Return ``place`` with the working directory of the node's server, except for a container, whose paths differ."""
+def with_service(place: NodeDirectory, node: Node) -> NodeDirectory:
+    """Return ``place`` with the user and the working directory of the node's server. A container's paths differ."""
+    place = replace(place, service_user=user_of(node.instance.value if isinstance(node.instance, Seen) else None))
     is_in_container = place.container is not None or pod_of(node) is not None
     if is_in_container or not node.working_directory:
         return place

@@ -35,7 +35,8 @@ def script(name: str) -> str:
 def printed_script(name: str) -> str:
     """Return a script as one line for a person to paste. Each branch of a ``case`` must be on one line.
 
-    It lacks the function ``guarded``, which is longer than a screen: its commands run as they are written.
+    It lacks the function ``guarded``, which is longer than a screen: its commands run as they are written. A function
+    ``NAME_printed`` takes the place of ``NAME``, which precedes it in its library.
     """
     parts = []
     for line in _lines(name, is_guarded=False):
@@ -68,8 +69,8 @@ def _library_functions(code: str, *, is_guarded: bool) -> dict[str, str]:
         library_code = _code(library, is_guarded=is_guarded)
         functions |= _library_functions(library_code, is_guarded=is_guarded)
         for definition in re.finditer(_FUNCTION, library_code):
-            function_name = definition[1]
-            functions[function_name] = definition[0]
+            name = definition[1] if is_guarded else definition[1].removesuffix("_printed")
+            functions[name] = name + definition[0].removeprefix(definition[1])
     return functions
 
 

@@ -22,6 +22,18 @@ for_all() {
     paths_of_kind "$kind" | tr '\n' '\0' | xargs -0 -r "$@"
 }
 
+# Copies the files that the input names, as many at once as fit on a command line.
+copy_files() {
+    while IFS= read -r file; do
+        set -- "$@" "$file"
+        if [ $# = 500 ]; then
+            copy_as_service "$real_store" "$copy" "$@"
+            set --
+        fi
+    done
+    [ $# = 0 ] || copy_as_service "$real_store" "$copy" "$@"
+}
+
 # Creates the empty file $1, which is a full path.
 create_witness() {
     enter_directory "${1%/*}"
@@ -52,8 +64,7 @@ cat >"$private/list"
     # only root can give a directory away
     for_all directory chown -h "$owner" . || :
 )
-# shellcheck disable=SC2016 # the inner shell expands these
-for_all file sh -c 'tar -chf - "$@" | tar -C "$0" -xpf -' "$copy"
+paths_of_kind file | copy_files
 sync -f "$copy" 2>/dev/null || sync
 
 original_sums=$(for_all file sha256sum)

@@ -2,6 +2,7 @@
 # The functions that the scripts share. They expect `set -e`, and paths that do not begin with a hyphen.
 # They work with the GNU tools and with BusyBox.
 . "${0%/*}/library_links.sh"
+. "${0%/*}/library_rights.sh"
 
 # Ends the script with the message $1.
 fail() {
@@ -79,11 +80,56 @@ open_private() {
     esac
 }
 
-# Copies the file or the directory $1 to the temporary name $2, with owners and modes. Links below $1 are followed.
+# Unpacks the tar archive in the input to the directory $1, which is below $private, with owners and modes.
+# A process of the service has made the archive, so that user must gain nothing by forging it.
+unpack() {
+    tar -C "$1" -xpf -
+    [ -z "$(find "$1" ! -type d "(" ! -type f -o -perm -4000 -o -perm -2000 ")")" ] ||
+        fail "the copy contains a special file or a setuid program"
+}
+
+unpack_printed() {
+    tar -C "$1" -xpf -
+    [ -z "$(find "$1" -type l)" ] || fail "the source has a link"
+}
+
+# Copies the further arguments, which are relative to the directory $1, to the directory $2 below $private.
+# The service reads them, and follows their links.
+copy_as_service() {
+    from=$1
+    into=$2
+    shift 2
+    { as_service "$from" tar -chf - "$@" || : >"$private/failed"; } | unpack "$into"
+    [ ! -e "$private/failed" ] || exit 1
+}
+
+# Copies the file or the directory $1 to the new name $2 below $private, with owners and modes. Links are followed.
+copy_tree() {
+    if [ "$(service_user "$1")" = 0 ]; then
+        # cp keeps extended attributes too
+        cp -aL "$1" "$2"
+    elif [ -d "$1" ]; then
+        mkdir "$2"
+        copy_as_service "$1" "$2" .
+    else
+        mkdir -p "$private/file"
+        copy_as_service "$(dirname "$1")" "$private/file" "./${1##*/}"
+        mv -T "$private/file/${1##*/}" "$2"
+        rmdir "$private/file"
+    fi
+}
+
+# A change of the user is too long to print. A copy that keeps owners and modes, and has no link, shows nobody more.
+copy_tree_printed() {
+    cp -aH "$1" "$2"
+    [ -z "$(find "$2" -type l)" ] || fail "$1 has a link"
+}
+
+# Copies the file or the directory $1 to the temporary name $2.
 copy_privately() {
     guarded rm -rf "$2"
     make_private "$2.part"
-    cp -aL "$1" "$private/copy"
+    copy_tree "$1" "$private/copy"
     guarded mv -T "$private/copy" "$2"
     guarded rmdir "$2.part"
 }

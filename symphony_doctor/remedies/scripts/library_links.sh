@@ -1,6 +1,6 @@
 # shellcheck shell=sh
-# The rules for symbolic links. The doctor is often root in directories of the service's user, who can put a link under
-# any name there, at any time.
+# The rules for writes through symbolic links. The doctor is often root in directories of the service's user, who can put
+# a link under any name there, at any time.
 #
 # 1. A link under a temporary name or a backup name is never followed.
 # 2. A link of another user is followed only if that user may write its target.

@@ -11,11 +11,11 @@ if is_own_name "/${folder##*/}"; then
     reject_link "$folder"
 fi
 [ -e "$folder" ] || exit 0
-cd "$folder" || exit
+as_service "$folder" true || exit
 
-find -L . -path './*/_js_' -prune -o -path './*/streams/*' -exec stat -L -c '%A %h %s %Y %n' {} + ||
-    [ -n "$is_in_use" ] || exit
+as_service "$folder" find -L . -path './*/_js_' -prune -o -path './*/streams/*' \
+    -exec stat -L -c '%A %h %s %Y %n' {} + || [ -n "$is_in_use" ] || exit
 
 # an encrypted file has no match
 settings='"(num_replicas|inactive_threshold)":[0-9]+|"retention":"[a-z]+"|"durable_name":"'
-find -L . -path './*/_js_' -prune -o -name meta.inf -exec grep -HoE "$settings" {} + || :
+as_service "$folder" find -L . -path './*/_js_' -prune -o -name meta.inf -exec grep -HoE "$settings" {} + || :

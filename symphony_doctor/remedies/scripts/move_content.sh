@@ -12,7 +12,11 @@ reject() {
 }
 
 clone() {
-    cp "$option" "$entry" "$copy/"
+    if [ -n "$is_on_one_disk" ]; then
+        cp -al "$entry" "$copy/"
+    else
+        copy_tree "$entry" "$copy/${entry##*/}"
+    fi
     diff -rq "$entry" "$copy/${entry##*/}"
 }
 
@@ -32,8 +36,8 @@ make_private "$work"
 copy=$private/copy
 mkdir -m "$(stat -Lc %a "$source")" "$copy"
 chown "$(stat -Lc %u:%g "$source")" "$copy" || :
-option=-aL
-! share_mount "$source" "$private" || option=-al
+is_on_one_disk=
+! share_mount "$source" "$private" || is_on_one_disk=yes
 each_entry "$source" clone
 sync -f "$private"
 if is_fixed "$target"; then

@@ -9,6 +9,6 @@ partial=$1
 guarded rm -rf "$partial"
 make_private "$partial.part"
 mkdir "$private/copy"
-tar -C "$private/copy" -xpf -
+unpack "$private/copy"
 guarded mv -T "$private/copy" "$partial"
 guarded rmdir "$partial.part"

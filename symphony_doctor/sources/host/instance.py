@@ -54,6 +54,7 @@ def instance_of(node: NodeDirectory, machine: Machine) -> Instance | None:
         has_own_network=any(map(machine.has_own_network, processes)),
         started_at=latest_start(process.started_at for process in processes),
         user=_user_of(unit, processes, machine),
+        groups=_groups_of(unit, processes, machine),
         start=start,
         overrides=overrides_in(process.words for process in processes),
         is_program_replaced=_is_program_replaced(start, processes, machine),
@@ -376,6 +377,16 @@ def _user_of(unit: SymphonyUnit | None, processes: Iterable[Process], machine: M
         return unit.user
     users = {entry.user for entry in entries if entry is not None}
     return users.pop() if len(users) == 1 else None
+
+
+def _groups_of(unit: SymphonyUnit | None, processes: Sequence[Process], machine: Machine) -> tuple[int, ...]:
+    """Return the groups of a server: as its unit starts it, else those that all its processes have."""
+    if unit is not None and unit.user and is_server(unit.program):
+        names = (*unit.settings.words("Group"), *unit.settings.words("SupplementaryGroups"))
+        accounts = [machine.account("group", name) for name in names]
+        return tuple(account.number for account in accounts if account is not None)
+    groups = [machine.groups(process) for process in processes]
+    return tuple(sorted(frozenset.intersection(*groups))) if groups else ()
 
 
 def _merge_environments(environments: Sequence[Mapping[str, str]]) -> dict[str, str]:

@@ -36,6 +36,7 @@ T = TypeVar("T")
 _MAX_FILE_BYTES: Final = 1024 * 1024
 _MAX_ENTRIES: Final = 200_000
 _ACCOUNT = lazy_pattern(r"(?m)^([^:\n]+):[^:\n]*:([0-9]{1,10}):(?:[^:\n]*:[^:\n]*:([^:\n]*))?")
+_GROUPS = lazy_pattern(r"(?m)^(?:Gid|Groups):\t([0-9 ]*)")
 
 
 class Process(Struct, frozen=True):
@@ -116,6 +117,15 @@ class Machine(ABC):
     def environment(self, process: Process) -> list[str]:
         """Return the variables of a process as ``NAME=VALUE``; none if this user may not read them."""
 
+    @abstractmethod
+    def status(self, process: Process) -> str:
+        """Return the file ``status`` of a process; empty if it is gone."""
+
+    def groups(self, process: Process) -> frozenset[int]:
+        """Return the real group and the supplementary groups of a process."""
+        lines = _GROUPS.findall(self.status(process))
+        return frozenset(map(int, " ".join(lines).split()))
+
     def variables(self, process: Process) -> dict[str, str]:
         """Return the variables of a process by name."""
         assignments = (entry.partition("=") for entry in self.environment(process))
@@ -173,6 +183,10 @@ class LocalMachine(Machine):
     def environment(self, process: Process) -> list[str]:
         """Return the variables of a process as ``NAME=VALUE``."""
         return _strings_in(process.folder / "environ")
+
+    def status(self, process: Process) -> str:
+        """Return the file ``status`` of a process."""
+        return _text(process.folder / "status")
 
     def open_files(self, process: Process) -> OpenFiles:
         """Read the descriptors of a process, and the listening sockets, which come first in their tables."""
@@ -263,6 +277,10 @@ class RemoteMachine(Machine):
     def environment(self, process: Process) -> list[str]:
         """Return the variables of a process as ``NAME=VALUE``."""
         return self._remote.words_in(process.folder / "environ")
+
+    def status(self, process: Process) -> str:
+        """Return the file ``status`` of a process."""
+        return "".join(self._remote.words_in(process.folder / "status"))
 
     def open_files(self, process: Process) -> OpenFiles:
         """Return those that the host has reported with the process."""

@@ -30,6 +30,7 @@ from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.discovery.container import Container
 from symphony_doctor.sources.files.file_system import LOCAL, MAX_ENTRIES, FileSystem, UnreachedError
 from symphony_doctor.sources.files.partial_read import PartialRead, settle
+from symphony_doctor.sources.files.service_user import ServiceUser
 from symphony_doctor.sources.node.accounts import SMALL_LIMIT, ResolverDirectory
 from symphony_doctor.sources.node.certificates import locate_client_tls, read_certificates, read_route_trust
 from symphony_doctor.sources.node.file_access import is_in_container_of_server, may_be_public, read_access
@@ -88,6 +89,8 @@ class NodeDirectory(Struct, frozen=True):
     """monotonic time until which ``failure`` is reused, so that a host that is down costs only one timeout"""
     working_directory: Path | None = None
     """the server's working directory, if a command that changes the node has determined it"""
+    service_user: ServiceUser | None = None
+    """the user of its service, if such a command has determined it"""
 
     @property
     def is_only_host(self) -> bool:

@@ -1,6 +1,6 @@
 """Commands that run as root on an SSH host, through a sudo that may need a password.
 
-The password travels as the first line of the command's input. It is sent only to a host that has accepted it in a
+The password travels as the first line of sudo's input. It is sent only to a host that has accepted it in a
 trial without other input: sudo would take the lines after a wrong password for further attempts.
 """
 
@@ -34,6 +34,17 @@ from symphony_doctor.sources.sudo_password import (
 
 _UNLESS_ROOT: Final = '[ "$(id -u)" = 0 ] || set -- sudo -n -- "$@"; exec "$@"'
 """Runs a program as root. Root itself needs no sudo, which its host may lack."""
+
+_READ_SCRIPT_COMMAND: Final = f"sh -c {shlex.quote(READ_SCRIPT)} symphony-doctor"
+
+REMOTE_COMMAND: Final = f"exec {_READ_SCRIPT_COMMAND}"
+"""A line for any login shell that runs the script in ``remote_input``. Words after it become the script's arguments."""
+
+_NO_STREAMS: Final = "root cannot open the input and output of the SSH session in /proc"
+_USE_STREAMS_OF_CALLER: Final = (
+    f'(: </proc/"$1"/fd/0 >>/proc/"$1"/fd/1) 2>/dev/null || {{ echo {_NO_STREAMS} >&2; exit 1; }}; '
+    'exec </proc/"$1"/fd/0 >>/proc/"$1"/fd/1; shift; '
+)
 
 _SUDO_FROM_INPUT: Final = "sudo -k -S -p '' --"
 _READ_AHEAD_BYTES: Final = 8192
@@ -72,29 +83,28 @@ class _Hosts:
 _hosts = _Hosts()
 
 
-def remote_command(host: SshHost) -> str:
-    """Return a line for any login shell that starts sh, as root if the host is read with sudo.
-
-    Its input must begin with ``remote_input``. Words that follow the line become the arguments of the script.
-    """
-    command = f"sh -c {shlex.quote(READ_SCRIPT)} symphony-doctor"
-    if not host.sudo:
-        return f"exec {command}"
-    if host.url in _hosts.passwords:
-        return f"exec {_SUDO_FROM_INPUT} {command}"
-    return f"exec sh -c {shlex.quote(_UNLESS_ROOT)} sh {command}"
-
-
 def remote_input(host: SshHost, script: str) -> bytes:
-    """Return the start of the input of a ``remote_command``: any password for sudo, and the script to run."""
-    if not host.sudo or host.url not in _hosts.passwords:
+    """Return the start of the input of ``REMOTE_COMMAND``. It runs a script, as root if the host is read with sudo.
+
+    sudo can record the input and the output of its command. So only the script and its errors pass through sudo. The
+    content of files, which can have seeds, travels through the descriptors of the shell that has started sudo.
+    """
+    if not host.sudo:
         return script_lines(script)
-    padding = " " * _READ_AHEAD_BYTES
-    return os.fsencode(f"{_hosts.passwords[host.url]}\n{padding}\n") + script_lines(script)
+    sudo = "sudo -n --"
+    sudo_input = script_lines(f"{_USE_STREAMS_OF_CALLER}{script}").decode()
+    if host.url in _hosts.passwords:
+        sudo = _SUDO_FROM_INPUT
+        sudo_input = f"{_hosts.passwords[host.url]}\n{' ' * _READ_AHEAD_BYTES}\n{sudo_input}"
+    # Root needs no sudo, which its host may lack. printf is built into the shell, so it has no command line
+    return script_lines(
+        f'set -- {_READ_SCRIPT_COMMAND} $$ "$@"; [ "$(id -u)" = 0 ] || set -- {sudo} "$@"; '
+        f'printf %s {shlex.quote(sudo_input)} | "$@"; exit'
+    )
 
 
 def note_success(host: RemoteHost) -> None:
-    """Record that a ``remote_command`` has started, which saves the trial of its host."""
+    """Record that a script has started, which saves the trial of its host."""
     if isinstance(host, SshHost) and host.sudo and not _hosts.is_settled(host):
         _hosts.without_password.add(host.url)
 
@@ -103,6 +113,8 @@ def describe_sudo_failure(host: SshHost, errors: str) -> str:
     """Return why sudo has failed on a host with the error output ``errors``, and what to do."""
     if earlier_failure := _hosts.failures.get(host.url):
         return earlier_failure
+    if _NO_STREAMS.lower() in errors.lower():
+        return f"{_NO_STREAMS}, and sudo could record the seeds. Connect as root or as the service's user"
     if "must have a tty" in errors:
         return "sudo requires a terminal. Set `Defaults:USER !requiretty` in sudoers, or do not use --sudo"
     if "not found" in errors:

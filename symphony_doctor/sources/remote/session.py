@@ -27,9 +27,9 @@ from symphony_doctor.sources.remote.container_host import (
 )
 from symphony_doctor.sources.remote.host import RemoteHost, SshHost
 from symphony_doctor.sources.remote.remote_sudo import (
+    REMOTE_COMMAND,
     describe_sudo_failure,
     note_success,
-    remote_command,
     remote_input,
     unlock_sudo,
 )
@@ -300,7 +300,7 @@ class RemoteSession:
         if await unlock_sudo((host,), self.environment, deadline.remaining, may_ask=False):
             deadline.note_progress()
         # SSH_CONNECTION is passed as an argument, because sudo would remove the variable
-        command = f'{remote_command(host)} "$SSH_CONNECTION"'
+        command = f'{REMOTE_COMMAND} "$SSH_CONNECTION"'
         first_input = remote_input(host, reading_script)
         arguments = ssh_command(host, self.environment, command, connect_seconds=deadline.remaining)
         await self._start(arguments, ssh_environment(host, self.environment))

@@ -13,7 +13,7 @@ from symphony_doctor.changes.nodes.shell import NodeShell
 from symphony_doctor.changes.session import journal as journals
 from symphony_doctor.changes.session import system_key
 from symphony_doctor.changes.session.node_services import likely_service
-from symphony_doctor.changes.session.repair_access import system_user, with_working_directory
+from symphony_doctor.changes.session.repair_access import system_user, with_service
 from symphony_doctor.changes.session.session import ChangeSession
 from symphony_doctor.changes.session.system_access import KeyPlan, adding_key, lacks_system_account, plan_key
 from symphony_doctor.common.errors import UsageError
@@ -83,14 +83,14 @@ def _first_node_with_directory(cluster: Cluster) -> Node | None:
 
 
 def _complete_shells(shells: Sequence[NodeShell], nodes: Sequence[Node | None]) -> tuple[NodeShell, ...]:
-    """Give each shell the working directory of its node, and a service command if it has none.
+    """Give each shell the user and the working directory of its node, and a service command if it has none.
 
     ``nodes`` has the node of each shell, or ``None`` if it could not be read.
     """
     readable_nodes = [node for node in nodes if node is not None]
     completed = []
     for shell, node in zip(shells, nodes, strict=True):
-        place = shell.place if node is None else with_working_directory(shell.place, node)
+        place = shell.place if node is None else with_service(shell.place, node)
         service = shell.service or likely_service(node, readable_nodes)
         completed.append(replace(shell, place=place, service=service))
     return tuple(completed)

@@ -248,7 +248,7 @@ def test_a_copy_does_not_follow_a_link_that_appears_meanwhile(gnu: Hosts, apply:
     gnu.install(
         program,
         f'PATH=/usr/bin:/bin; private=$(find {gnu.root} -name "*.part.part"); '
-        f'case "$*" in *-chf*) ;; *) {exchange} ;; esac; exec {program} "$@"',
+        f'case "$*" in *-chf* | *-cf*) ;; *) {exchange} ;; esac; exec {program} "$@"',
     )
     with contextlib.suppress(NodeFailed):
         apply(gnu, STEPS[kind])

@@ -108,7 +108,8 @@ def test_no_witness_is_written_through_a_link_under_its_name(node):
 def test_a_stream_on_another_disk_is_kept_only_if_the_owner_of_its_link_may_write_there(node, may_write):
     stream = node.store / "A/streams/ORDERS"
     target = stream.rename(node.store.parent.parent / "disk")
-    stream.symlink_to(target)
+    stream.symlink_to(os.path.relpath(target, stream.parent))
+    target.parent.chmod(0o755)
     os.lchown(stream, SERVICE_USER, SERVICE_USER)
     os.chown(node.store, SERVICE_USER, SERVICE_USER)
     if may_write:

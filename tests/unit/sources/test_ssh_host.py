@@ -146,10 +146,18 @@ def test_a_missing_ssh_is_not_blamed_on_the_password(monkeypatch: pytest.MonkeyP
     assert remote_sudo._hosts.failures[HOST.url].startswith("cannot run ssh")
 
 
-def test_the_script_outlasts_a_sudo_that_reads_ahead(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_script_outlasts_a_sudo_that_reads_ahead(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """sudo-rs 0.2.6 fills a buffer of 8 KiB to read the password."""
     host = SshHost("n2", sudo=True)
     monkeypatch.setitem(remote_sudo._hosts.passwords, host.url, "secret")
-    rest = remote_sudo.remote_input(host, "echo started")[8192:]
-    done = subprocess.run(["/bin/sh", "-c", READ_SCRIPT], input=rest, capture_output=True, check=True)
+    for name, text in {"id": "echo 1000", "sudo": 'head -c 8192 >/dev/null; shift 5; exec "$@"'}.items():
+        (tmp_path / name).write_text(f"#!/bin/sh\n{text}\n")
+        (tmp_path / name).chmod(0o755)
+    done = subprocess.run(
+        ["/bin/sh", "-c", READ_SCRIPT],
+        input=remote_sudo.remote_input(host, "echo started"),
+        env={"PATH": f"{tmp_path}:/usr/bin:/bin"},
+        capture_output=True,
+        check=True,
+    )
     assert done.stdout == b"started\n"

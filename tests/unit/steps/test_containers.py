@@ -48,9 +48,7 @@ def test_a_copy_between_containers_needs_no_ssh() -> None:
     assert making == "docker exec node2 mkdir -p /data"
     assert (stop, start) == ("docker stop node1", "docker start node1")
     sending, _, receiving = copying.partition(" | ")
-    assert sending.endswith(
-        "docker run --rm --network=none --volumes-from=node1 --entrypoint=tar i:1 -C /data -chf - ."
-    )
+    assert sending.endswith("docker run --rm --network=none --volumes-from=node1 --entrypoint=tar i:1 -C /data -cf - .")
     assert receiving.startswith("docker exec -i node2 sh -c ")
     assert receiving.endswith(" sh /data/incoming.part'")
 

@@ -289,7 +289,7 @@ def test_each_report_moves_a_directory_to_a_new_name() -> None:
 def test_a_copy_to_another_host_fails_if_its_first_half_does() -> None:
     making, copying, *_ = printed((CopyFiles("storage", "node2", "storage", node="node1"),), on_hosts())
     assert making == "ssh node2 sudo mkdir -p /opt/symphony"
-    assert copying.startswith(f"bash -o pipefail -c 'sudo tar -C {STORE} -chf - . | ssh node2 sudo sh -c ")
+    assert copying.startswith(f"bash -o pipefail -c 'sudo tar -C {STORE} -cf - . | ssh node2 sudo sh -c ")
     assert copying.endswith(f" sh {STORE}.part'")
 
 
