@@ -150,7 +150,13 @@ class Reason(StrEnum):
         EvidenceState.DENIED,
         "{where} is behind a link to {detail}, which is not trusted. Run the doctor as the node's owner",
     )
-    """Other users can change the link, or the node's owner cannot read its target. The detail is the target."""
+    """Only in the bundles and reports of earlier versions. The detail is the target."""
+
+    SERVICE_DENIED = (
+        "closed to the service",
+        EvidenceState.DENIED,
+        "{where}: the user that runs Symphony may not read it, so the doctor does not. Check its owner and its mode",
+    )
 
     LINK_LOOP = "loop of symbolic links", EvidenceState.UNREADABLE, "{where} is a loop of symbolic links"
     DATA_NOT_FOUND = (

@@ -11,11 +11,11 @@ from typing import TYPE_CHECKING
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
 from symphony_doctor.model.instance import Instance
 from symphony_doctor.sources.deadline import Deadline
-from symphony_doctor.sources.files.confined_files import local_files
-from symphony_doctor.sources.files.file_system import FileSystem
+from symphony_doctor.sources.files.file_system import FileSystem, LocalFiles
 from symphony_doctor.sources.files.read_ahead import FilesAhead
 from symphony_doctor.sources.files.reader_queue import QueuedFiles, ReaderQueue
-from symphony_doctor.sources.host.instance import environment_of, instance_of, servers_of
+from symphony_doctor.sources.files.service_files import local_files
+from symphony_doctor.sources.host.instance import environment_of, instance_of, servers_of, service_user_of
 from symphony_doctor.sources.host.machine import LocalMachine, RemoteMachine
 from symphony_doctor.sources.host.reported_processes import container_instance
 from symphony_doctor.sources.node.decoders import Decoders
@@ -39,6 +39,8 @@ class NodeHosts:
         # local nodes are read one after another; a node's position in that order sets the priority of its reader
         self._reader_queue = ReaderQueue()
         self._positions: dict[str, int] = {}
+        self._local: dict[str, LocalFiles] = {}
+        self._this_machine = LocalMachine()
         self._remote: dict[str, RemoteFiles] = {}
         self._sessions: dict[str, RemoteSession] = {}
         self._pods: dict[str, PodFiles] = {}
@@ -54,11 +56,18 @@ class NodeHosts:
         """Return the file system that a node's directory is in: that of this machine, of a remote host, or of a pod."""
         if node.host is None:
             position = self._positions.setdefault(node.place, len(self._positions))
-            return QueuedFiles(FilesAhead(local_files(node.directory), position), self._reader_queue)
+            return QueuedFiles(FilesAhead(self._local_files(node), position), self._reader_queue)
         remote = self.remote(node, node.host)
         if isinstance(node.host, ContainerHost) and node.host.is_pod:
             return self._pod_files(node.place, node.host, remote)
         return remote
+
+    def _local_files(self, node: NodeDirectory) -> LocalFiles:
+        if node.place not in self._local:
+            self._local[node.place] = local_files(
+                node.directory, lambda: node.service_user or service_user_of(node, self._this_machine)
+            )
+        return self._local[node.place]
 
     def _pod_files(self, place: str, pod: ContainerHost, remote: RemoteFiles) -> PodFiles:
         """Return the files of a pod, with those of its debug pod if it has one. They are cached until ``forget``."""
@@ -94,10 +103,13 @@ class NodeHosts:
         if host.program == "docker":
             from symphony_doctor.sources.remote.docker_files import DockerFiles  # noqa: PLC0415
 
-            files: RemoteFiles = DockerFiles(session, node.directory, node.place)
+            user = node.container.likely_user if node.container else None
+            files: RemoteFiles = DockerFiles(session, node.directory, node.place, user)
         else:
-            is_root = host.sudo or host.user == "root"
-            files = RemoteFiles(session, node.directory, node.place, by_root=is_root)
+            files = RemoteFiles(session, node.directory, node.place)
+        # the shell in a container has the rights that the container gives its service
+        if not isinstance(host, ContainerHost) and not node.is_only_host:
+            files.find_user = lambda: node.service_user or service_user_of(node, RemoteMachine(files))
         if time.monotonic() < node.failed_until:
             # the search for nodes has just failed on this host, which must not cost a second timeout
             files.lost = node.failure
@@ -107,11 +119,14 @@ class NodeHosts:
     def instance(self, node: NodeDirectory, here: LocalMachine) -> Instance | None:
         """Return the unit and the process of a node. Call it in ``settle`` of the node's files."""
         if node.host is None:
+            self._this_machine = here  # its processes and units are read only once
+            here.node_files[node.place] = self._local_files(node)
             return instance_of(node, here) if node.container is None else None
         files = self.remote(node, node.host)
         if isinstance(node.host, ContainerHost):
             return container_instance(node, files.processes())
         machine = RemoteMachine(files)
+        machine.node_files[node.place] = files
         self.server_ids[node.place] = [int(process.folder.name) for process in servers_of(node, machine)]
         return instance_of(node, machine)
 
@@ -139,6 +154,8 @@ class NodeHosts:
 
     def forget(self) -> None:
         """Clear the cached files, but keep the connections, so that a hung host costs only one timeout in total."""
+        self._local.clear()
+        self._this_machine = LocalMachine()
         self._pods.clear()
         self._kubectl = None
         for place, files in tuple(self._remote.items()):

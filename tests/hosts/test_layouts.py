@@ -60,11 +60,20 @@ def test_root_reads_a_store_on_another_disk(tmp_path: Path) -> None:
         for host, options in (("node2", ""), ("node1", "--ssh")):
             done = lab[host].doctor(f"run --json --timeout 30s {options}")
             assert (done.status, roots(done)) == (0, [])
-        lab["node2"].sh(
-            "mkdir -m 777 /srv/open; ln -s /srv/disk /srv/open; ln -sfn /srv/open/disk/storage /opt/symphony/storage"
-        )
-        done = lab["node2"].doctor()
-        assert (done.status, "is behind a link" in " ".join(done.out.split())) == (3, True)
+        lab["node2"].sh("chmod 700 /srv/disk; chown -R root /srv/disk; chmod -R go= /srv/disk")
+        for host, options in (("node2", ""), ("node1", "--ssh")):
+            done = lab[host].doctor(f"run --timeout 30s {options}")
+            assert "the user that runs Symphony may not read it" in " ".join(done.out.split())
+
+
+def test_a_configuration_that_the_service_may_not_read_is_found_and_repaired(tmp_path: Path) -> None:
+    with lab_of_hosts(tmp_path) as lab, lab.following():
+        lab["node2"].sh("cd /opt/symphony; chown root symphony.config; chmod 600 symphony.config")
+        for host, options in (("node2", ""), ("node1", "--ssh")):
+            assert roots(lab[host].doctor(f"run --json --timeout 30s {options}")) == [("JS037", ["node2"])]
+        done = lab["node1"].doctor("fix --ssh --restart --yes --timeout 30s")
+        assert done.status == 0, done.out
+        assert lab["node2"].sh("stat -c %U /opt/symphony/symphony.config").out == "symphony\n"
 
 
 def test_tls_needs_no_option_although_no_certificate_names_loopback(tmp_path: Path) -> None:

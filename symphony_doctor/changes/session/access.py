@@ -30,7 +30,8 @@ from symphony_doctor.model.keys import (
     system_account,
     trusted_signers,
 )
-from symphony_doctor.sources.files.confined_files import local_files
+from symphony_doctor.sources.files.service_files import local_files
+from symphony_doctor.sources.files.service_user import ServiceUser
 from symphony_doctor.sources.nats.credentials import Credentials, Tls
 from symphony_doctor.sources.remote.container_host import ContainerHost
 
@@ -58,6 +59,8 @@ class RepairAccess(Struct, frozen=True):
     uses_seeds: bool = True
     resolvers: tuple[str, ...] = ()
     """the nodes' resolver directories, with their hosts; they can be outside the nodes' directories"""
+    users: Mapping[str, ServiceUser | None] = field(default_factory=dict)
+    """the users of the nodes' services"""
 
     def has_files(self, node: str) -> bool:
         """Tell whether the files of a node can be changed."""
@@ -130,7 +133,7 @@ class RepairAccess(Struct, frozen=True):
         """
         if node in self.remote:
             return await self.remote[node].read(path)
-        content = local_files(self.directories[node]).read_file(Path(path), limit)
+        content = local_files(self.directories[node], lambda: self.users.get(node)).read_file(Path(path), limit)
         return None if isinstance(content, Missing) else content.value
 
     async def account_files(self, account: str, nodes: Iterable[Node]) -> list[bytes]:

@@ -53,6 +53,7 @@ def repair_access_of(request: Request, repair_options: RepairOptions, cluster: C
         makes_keys=repair_options.temporary_keys,
         pods=_forwarded_pods(request, cluster, shells),
         uses_seeds=request.uses_seeds,
+        users={name: shell.place.service_user for name, shell in shells.items()},
         resolvers=_resolver_directories(cluster, {*local_directories, *remote_shells}),
     )
 

@@ -467,6 +467,7 @@ _ACCESS_ADVICE: Final = {
     Reason.NOT_SYSTEM_ACCOUNT: "",
     Reason.PERMISSION_DENIED: "",
     Reason.LINK_NOT_FOLLOWED: "",
+    Reason.SERVICE_DENIED: "",
     Reason.ONLY_DATA: "",
     Reason.REMOTE_PERMISSION_DENIED: "",
     Reason.KUBERNETES_PERMISSION: "",

@@ -45,6 +45,11 @@ def printed_script(name: str) -> str:
     return "".join(parts[:-1])
 
 
+def library_function(name: str) -> str:
+    """Return the text of a function of the libraries that calls no other one."""
+    return _library_functions(_code("library", is_guarded=True), is_guarded=True)[name]
+
+
 def _lines(name: str, *, is_guarded: bool) -> list[str]:
     """Return the lines of a script, preceded by the library functions that it calls, directly or through others."""
     body = _code(name, is_guarded=is_guarded)

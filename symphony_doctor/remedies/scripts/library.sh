@@ -90,7 +90,7 @@ unpack() {
 
 unpack_printed() {
     tar -C "$1" -xpf -
-    [ -z "$(find "$1" -type l)" ] || fail "the source has a link"
+    ! find "$1" -type l | grep .
 }
 
 # Copies the further arguments, which are relative to the directory $1, to the directory $2 below $private.

@@ -12,11 +12,7 @@ reject() {
 }
 
 clone() {
-    if [ -n "$is_on_one_disk" ]; then
-        cp -al "$entry" "$copy/"
-    else
-        copy_tree "$entry" "$copy/${entry##*/}"
-    fi
+    cp "$option" "$entry" "$copy/"
     diff -rq "$entry" "$copy/${entry##*/}"
 }
 
@@ -36,8 +32,8 @@ make_private "$work"
 copy=$private/copy
 mkdir -m "$(stat -Lc %a "$source")" "$copy"
 chown "$(stat -Lc %u:%g "$source")" "$copy" || :
-is_on_one_disk=
-! share_mount "$source" "$private" || is_on_one_disk=yes
+option=-a
+! share_mount "$source" "$private" || option=-al
 each_entry "$source" clone
 sync -f "$private"
 if is_fixed "$target"; then

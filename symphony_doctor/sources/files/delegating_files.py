@@ -9,8 +9,8 @@ from typing import TypeVar
 from symphony_doctor.model.evidence import Evidence
 from symphony_doctor.model.jetstream import Disk
 from symphony_doctor.sources.deadline import Deadline
+from symphony_doctor.sources.files.entries import PathEntry
 from symphony_doctor.sources.files.file_system import AccountStreams, FileSystem, Kind, OpenLog
-from symphony_doctor.sources.files.links import PathEntry
 from symphony_doctor.sources.files.tree import Tree
 
 T = TypeVar("T")
@@ -21,6 +21,12 @@ class DelegatingFiles(FileSystem):
 
     def __init__(self, files: FileSystem) -> None:
         self.files = files
+
+    @property
+    def own_rights(self) -> FileSystem:
+        """Return the same files with the doctor's rights."""
+        own = self.files.own_rights
+        return self if own is self.files else own
 
     def read_file(self, path: Path | str, limit: int) -> Evidence[bytes]:
         """Read a regular file of at most ``limit`` bytes."""

@@ -19,7 +19,7 @@ from symphony_doctor.model.evidence import Evidence, Missing, Seen
 from symphony_doctor.model.jetstream import Disk
 from symphony_doctor.sources.deadline import Deadline, run_in_thread
 from symphony_doctor.sources.files import reading as files
-from symphony_doctor.sources.files.links import PathEntry, local_entry
+from symphony_doctor.sources.files.entries import PathEntry, local_entry
 from symphony_doctor.sources.files.tree import Tree, local_tree
 
 T = TypeVar("T")
@@ -98,9 +98,17 @@ class FileSystem(ABC):
     def read_file(self, path: Path | str, limit: int) -> Evidence[bytes]:
         """Read a regular file of at most ``limit`` bytes."""
 
+    @property
+    def own_rights(self) -> FileSystem:
+        """Return the same files with the doctor's rights instead of the service's, as for those of systemd."""
+        return self
+
     def read_key(self, path: Path, limit: int) -> bytes | None:
-        """Read a private key, or on another host only its public key; ``None`` if it is unknown."""
-        content = self.read_file(path, limit)
+        """Read a private key, or on another host only its public key; ``None`` if it is unknown.
+
+        It is only compared with its certificate. That must work with a wrong owner too, so the doctor's rights apply.
+        """
+        content = self.own_rights.read_file(path, limit)
         return content.value if isinstance(content, Seen) else None
 
     def read_files(self, folder: Path | str, names: Sequence[str], limit: int) -> Iterator[Evidence[bytes]]:
@@ -246,8 +254,16 @@ def _local_inode(path: Path, source: str) -> str:
 class LocalFiles(FileSystem):
     """The files of this machine."""
 
-    read_files = staticmethod(files.read_files)
     exists = staticmethod(os.path.lexists)
+
+    @property
+    def credentials(self) -> tuple[int, ...]:
+        """Return the user and then the groups whose rights apply; nothing for the doctor's own."""
+        return ()
+
+    def read_files(self, folder: Path | str, names: Sequence[str], limit: int) -> Iterator[Evidence[bytes]]:
+        """Read many files below a folder, which is opened only once."""
+        return files.read_files(folder, names, limit)
 
     def read_file(self, path: Path | str, limit: int) -> Evidence[bytes]:
         """Read a regular file of at most ``limit`` bytes."""
@@ -335,28 +351,32 @@ class LocalFiles(FileSystem):
 
     def open_log(self, path: Path) -> OpenLog:
         """Open a log without blocking, even if it is a FIFO."""
-        handle = files.open_for_reading(path)
-        try:
-            status = os.fstat(handle)
-        except OSError:
-            os.close(handle)
-            raise
+        return log_of(files.open_for_reading(path))
 
-        def stream() -> BinaryIO:
-            whole = os.fdopen(os.dup(handle), "rb")
-            whole.seek(0)
-            return whole
 
-        return OpenLog(
-            is_regular=stat.S_ISREG(status.st_mode),
-            size=status.st_size,
-            written_at=status.st_mtime,
-            identity=(status.st_dev, status.st_ino),
-            read=partial(os.pread, handle),
-            stream=stream,
-            close=partial(os.close, handle),
-            changed_at=status.st_ctime,
-        )
+def log_of(handle: int) -> OpenLog:
+    """Return the log behind a descriptor, which it then owns. Raises ``OSError``."""
+    try:
+        status = os.fstat(handle)
+    except OSError:
+        os.close(handle)
+        raise
+
+    def stream() -> BinaryIO:
+        whole = os.fdopen(os.dup(handle), "rb")
+        whole.seek(0)
+        return whole
+
+    return OpenLog(
+        is_regular=stat.S_ISREG(status.st_mode),
+        size=status.st_size,
+        written_at=status.st_mtime,
+        identity=(status.st_dev, status.st_ino),
+        read=partial(os.pread, handle),
+        stream=stream,
+        close=partial(os.close, handle),
+        changed_at=status.st_ctime,
+    )
 
 
 LOCAL: Final = LocalFiles()

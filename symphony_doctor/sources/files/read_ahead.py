@@ -61,8 +61,9 @@ class FilesAhead(DelegatingFiles):
         self._last_account = ""
         # pass the checked descriptor, not the path, which could be replaced meanwhile
         with suppress(OSError, ValueError), self._local.opened(store) as folder:
+            numbers = (folder, self._nice, *self._local.credentials)
             self._process = subprocess.Popen(
-                [sys.executable, "-I", "-S", read_ahead_program.__file__, str(folder), str(self._nice)],
+                [sys.executable, "-I", "-S", read_ahead_program.__file__, *map(str, numbers)],
                 stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, pass_fds=(folder,),
                 env=child_environment(os.environ),
             )  # fmt: skip

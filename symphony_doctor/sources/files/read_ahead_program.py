@@ -1,7 +1,7 @@
 """A child process that reads every meta.inf of a store and writes the contents to standard output.
 
-``read_ahead`` runs this file with only the standard library: ``python -I -S FILE N P``. N is the open descriptor of the
-store, and P is the nice value.
+``read_ahead`` runs this file with only the standard library: ``python -I -S FILE N P [USER GROUP...]``. N is the
+open descriptor of the store, and P is the nice value. Root reads as USER, with these groups.
 """
 
 from __future__ import annotations
@@ -115,5 +115,11 @@ def _write(output: int, waiting: deque[memoryview], max_waiting_bytes: int) -> N
 
 
 if __name__ == "__main__":
-    os.nice(int(sys.argv[2]))
-    main(int(sys.argv[1]), sys.stdout.fileno())
+    descriptor, nice, *credentials = map(int, sys.argv[1:])
+    os.nice(nice)
+    if credentials:
+        os.setgroups(credentials[1:])
+        os.setegid(credentials[1])
+        # the real user stays root, so that the service cannot trace this process
+        os.seteuid(credentials[0])
+    main(descriptor, sys.stdout.fileno())

@@ -27,12 +27,19 @@ READING: Final = os.O_RDONLY | os.O_NONBLOCK | os.O_NOCTTY | os.O_CLOEXEC
 """Flags that open any file type without blocking, even a FIFO."""
 
 
-def read_file(path: Path | str, limit: int, where: str | None = None) -> Evidence[bytes]:
-    """Read a regular file of at most ``limit`` bytes. ``where`` replaces the path in messages.
+class ServiceDeniedError(PermissionError):
+    """The user of a node's service may not read a path."""
+
+    def __init__(self, path: Path | str) -> None:
+        super().__init__(errno.EACCES, "the user that runs Symphony may not read it", str(path))
+
+
+def read_file(path: Path | str, limit: int) -> Evidence[bytes]:
+    """Read a regular file of at most ``limit`` bytes.
 
     A FIFO, a device, a directory or a larger file is not read at all. Never raises ``OSError``.
     """
-    where = where or str(path)
+    where = str(path)
     try:
         handle = open_for_reading(path)
     except (OSError, ValueError) as error:
@@ -162,21 +169,15 @@ def read_failure(error: OSError | ValueError, where: str, expected: str) -> Miss
         return Missing.of(Reason.WRONG_KIND, repr(where), f"not a valid path: {str(error).rpartition(': ')[2]}")
     if error.errno == errno.ENOENT:
         return Missing.of(Reason.NOT_FOUND, where)
+    if isinstance(error, ServiceDeniedError):
+        return Missing.of(Reason.SERVICE_DENIED, where)
     if error.errno in {errno.EACCES, errno.EPERM}:
         return Missing.of(Reason.PERMISSION_DENIED, where)
     if error.errno == errno.ELOOP:
         return Missing.of(Reason.LINK_LOOP, where)
-    if error.errno == errno.EXDEV:
-        # the file was not read and may be fine, so checks must not draw a conclusion
-        return Missing.of(Reason.LINK_NOT_FOLLOWED, where, str(error.filename2))
     if error.errno == errno.ENOTDIR:
         return Missing.of(Reason.NO_DIRECTORY_IN_PATH, where, expected)
     return Missing.of(Reason.UNREADABLE, where, (error.strerror or "cannot be read").lower())
-
-
-def link_error(path: Path | str, target: str) -> OSError:
-    """Return the error for a path behind a link that is not followed."""
-    return OSError(errno.EXDEV, "the link is not followed", str(path), None, target)
 
 
 def too_large(size: int, limit: int, where: str) -> Missing:

@@ -10,7 +10,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from symphony_doctor.sources.files.links import PathEntry
+from symphony_doctor.sources.files.entries import PathEntry
 
 MAX_IN_TREE: Final = 10_000
 """Entries of one listing, which is enough for about 500 streams."""

@@ -14,6 +14,7 @@ from symphony_doctor.formats.services.command_line import is_server, overriding_
 from symphony_doctor.model.instance import Instance, OpenFiles, Override, UnitStart
 from symphony_doctor.sources.discovery.search import FILES, SYMPHONY, built_in_directories, directories_in
 from symphony_doctor.sources.discovery.systemd import SymphonyUnit, dependent_units, units
+from symphony_doctor.sources.files.service_user import ROOT, ServiceUser, first_owner, likely_user
 from symphony_doctor.sources.host.machine import Machine, Process
 from symphony_doctor.sources.host.unit_start import is_started_by_hand, unit_start_of
 from symphony_doctor.sources.node.directory import USUAL_DIRECTORIES, NodeDirectory
@@ -69,6 +70,25 @@ def instance_of(node: NodeDirectory, machine: Machine) -> Instance | None:
         dependent_units=dependent_units(machine, unit),
         may_hit_start_limit=has_failed and not _SHORT_INTERVAL.fullmatch(unit.settings.last("StartLimitIntervalUSec")),
     )
+
+
+def service_user_of(node: NodeDirectory, machine: Machine) -> ServiceUser:
+    """Return the user with whose rights root reads the files of a node on a host. No such file is read for that."""
+    unit, processes = _service_of(node, machine)
+    groups = _groups_of(unit, processes, machine)
+    if unit is not None and unit.settings.is_on("DynamicUser"):
+        # systemd gives the state directory to the user, and opens the way to it only for the service
+        state = machine.files.resolve(machine.at(unit.working_directory))
+        owner = first_owner((*(process.folder for process in processes), state), machine.files)
+        return replace(owner, groups=groups, homes=(str(state), unit.working_directory))
+    if unit is not None and unit.has_other_rights:
+        return ROOT
+    user = _user_of(unit, processes, machine)
+    if user is not None:
+        return ServiceUser(user, groups)
+    is_root_unit = unit is not None and is_server(unit.program) and unit.settings.last("User") in {"", "root", "0"}
+    is_root_container = node.container is not None and not node.container.is_unprivileged
+    return ROOT if is_root_unit or is_root_container else likely_user(node.directory, machine.files)
 
 
 def _is_program_replaced(start: UnitStart | None, processes: Sequence[Process], machine: Machine) -> bool:

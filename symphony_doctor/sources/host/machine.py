@@ -77,8 +77,10 @@ class Machine(ABC):
     """A host. ``root`` is the prefix of every absolute path: ``/``, or a directory in tests."""
 
     def __init__(self, files: FileSystem, root: Path) -> None:
-        self.files = files
+        self.files = files.own_rights
         self.root = root
+        self.node_files: dict[str, FileSystem] = {}
+        """the files with the rights of each node's service, by the node's place"""
 
     def at(self, path: str | PurePath) -> Path:
         """Return an absolute path, relocated below ``root``."""

@@ -238,7 +238,7 @@ def _variables(node: NodeDirectory, unit: SymphonyUnit, server: Process | None, 
     Each tells whether the unit sets it, and whether the running process has another value. The value itself is
     recorded only for public settings.
     """
-    content = machine.files.read_file(node.nats_config, CONFIG_LIMIT)
+    content = machine.node_files.get(node.place, machine.files).read_file(node.nats_config, CONFIG_LIMIT)
     if isinstance(content, Missing) or b"$" not in content.value:
         return
     from symphony_doctor.formats.nats.config import parse  # noqa: PLC0415 - the grammar is built where there is a file

@@ -25,8 +25,8 @@ from symphony_doctor.model.jetstream import Disk
 from symphony_doctor.model.kubernetes import Pod
 from symphony_doctor.sources.deadline import Deadline, run_in_thread
 from symphony_doctor.sources.files.delegating_files import DelegatingFiles
+from symphony_doctor.sources.files.entries import PathEntry
 from symphony_doctor.sources.files.file_system import FileSystem, Kind, OpenLog, UnreachedError
-from symphony_doctor.sources.files.links import PathEntry
 from symphony_doctor.sources.files.reading import too_large
 from symphony_doctor.sources.kubernetes.discovery import Kubectl, container_of, get_pod, mounted_contents
 from symphony_doctor.sources.remote.container_host import ContainerHost

@@ -21,8 +21,8 @@ from symphony_doctor.model.evidence import Evidence, Missing, Seen
 from symphony_doctor.model.log import FatalLine, FatalReason, Log, LogEvent, LogKind, failed_path
 from symphony_doctor.model.lookup import items_of
 from symphony_doctor.sources.deadline import Deadline
+from symphony_doctor.sources.files.entries import PathEntry
 from symphony_doctor.sources.files.file_system import MAX_ENTRIES, FileSystem, UnreachedError
-from symphony_doctor.sources.files.links import PathEntry
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.node_hosts import NodeHosts
 from symphony_doctor.sources.observation import NodeFiles

@@ -34,7 +34,7 @@ from symphony_doctor.sources.files.service_user import ServiceUser
 from symphony_doctor.sources.node.accounts import SMALL_LIMIT, ResolverDirectory
 from symphony_doctor.sources.node.certificates import locate_client_tls, read_certificates, read_route_trust
 from symphony_doctor.sources.node.file_access import is_in_container_of_server, may_be_public, read_access
-from symphony_doctor.sources.node.ownership import denied_in_resolver, denied_in_store
+from symphony_doctor.sources.node.ownership import denied_configs, denied_in_resolver, denied_in_store
 from symphony_doctor.sources.node.paths import ACCOUNTS, NodePaths
 from symphony_doctor.sources.node.store import REREAD_AFTER_SECONDS, StoreDirectory, unused_stores
 from symphony_doctor.sources.node.store_layout import can_have_layout, layout_of
@@ -231,6 +231,8 @@ class NodeReader:
         """
         user = self._expected_data_owner()
         layout, denied = self._read_store_tree(user)
+        if user and self.container is None:
+            denied += denied_configs((self.node.nats_config, self.node.symphony_config), user, self.files)
         if isinstance(self._accounts, ResolverDirectory):
             if user:
                 resolver = self._accounts.directory

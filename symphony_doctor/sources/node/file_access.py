@@ -8,8 +8,8 @@ from pathlib import Path
 from typing import Final
 
 from symphony_doctor.model.file_access import FileAccess
+from symphony_doctor.sources.files.entries import PathEntry
 from symphony_doctor.sources.files.file_system import FileSystem
-from symphony_doctor.sources.files.links import PathEntry
 
 _SERVER: Final = re.compile(rb"(?:^|[\0/])(?:symphony|nats-server)\0")
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import stat
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Final
 
@@ -12,8 +12,8 @@ from symphony_doctor.model.instance import DeniedData
 from symphony_doctor.model.lookup import items_of
 from symphony_doctor.model.names import is_account_key
 from symphony_doctor.model.restore_points import POINT_PREFIX, UNFINISHED_COPY
+from symphony_doctor.sources.files.entries import PathEntry
 from symphony_doctor.sources.files.file_system import MAX_ENTRIES, FileSystem
-from symphony_doctor.sources.files.links import PathEntry
 from symphony_doctor.sources.files.tree import Tree
 
 _IN_STORE: Final = lazy_pattern(
@@ -23,6 +23,7 @@ _IN_STORE: Final = lazy_pattern(
 """The paths that a server uses in its store. Copies and notes of an operator have other names."""
 
 _IN_RESOLVER: Final = lazy_pattern(r"(?:A[A-Z2-7]{55}\.jwt)?")
+_MAX_LINKS: Final = 8
 _MAX_TIMES: Final = 5
 """Entries whose time of change is read."""
 
@@ -33,6 +34,8 @@ def denied_in_store(store: Path, tree: Tree | None, user: int, files: FileSystem
     ``store`` is the directory ``jetstream``, and ``tree`` is its listing. Its parent, the store_dir, is reported too if
     it is in the way, unless other programs keep files there.
     """
+    if _is_redirected(store, user, files):
+        return
     denied_paths = _denied_paths(tree, user, is_store=True)
     is_store_denied = "" in denied_paths  # the paths are relative to the store
     store_dir = files.resolve(store.parent)
@@ -55,12 +58,40 @@ def _blocks_store(store_dir: PathEntry, store: Path, user: int, files: FileSyste
 def denied_in_resolver(directory: Path, tree: Tree | None, user: int, files: FileSystem) -> Iterator[DeniedData]:
     """Yield what ``user`` cannot use of the directory of a resolver, unless that directory serves other purposes."""
     denied = _denied_paths(tree, user, is_store=False)
-    if tree is None or not denied:
+    if tree is None or not denied or _is_redirected(directory, user, files):
         return
     names = [path for path in tree.entries if path]
     has_only_jwts = bool(names) and all(is_account_key(name.partition(".")[0]) or ".jwt" in name for name in names)
     if has_only_jwts or files.resolve(directory).name == "accounts":
         yield _summarize_denied(directory, tree, denied, files)
+
+
+def denied_configs(paths: Iterable[Path], user: int, files: FileSystem) -> Iterator[DeniedData]:
+    """Yield the configuration files that ``user`` cannot read, because another user owns them. Links are left out."""
+    for path in paths:
+        entry = files.entry(path)
+        is_foreign_file = entry is not None and stat.S_ISREG(entry.mode) and entry.user != user
+        if entry is not None and is_foreign_file and cannot_read(user, entry.user, entry.mode):
+            real_path = str(files.resolve(path))
+            yield DeniedData(real_path, real_path, entry.user, files.changed_at(path), is_tree=False)
+
+
+def _is_redirected(directory: Path, user: int, files: FileSystem, depth: int = 0) -> bool:
+    """Tell whether a link of another user than root leads to a directory that is not ``user``'s.
+
+    A repair would give that directory to the user, who could so choose any of the host's.
+    """
+    real_directory = files.resolve(directory)
+    target = files.entry(real_directory)
+    if real_directory == directory or (target is not None and target.user == user):
+        return False
+    for path in (directory, *directory.parents):
+        link = files.entry(path)
+        if link is None or not stat.S_ISLNK(link.mode):
+            continue
+        if link.user or depth > _MAX_LINKS or _is_redirected(path.parent / link.target, user, files, depth + 1):
+            return True
+    return False
 
 
 def _denied_paths(tree: Tree | None, user: int, *, is_store: bool) -> list[str]:
@@ -86,7 +117,7 @@ def cannot_read(user: int | None, owner: int, mode: int) -> bool:
 
 def _contains_only_store(store_dir: Path, files: FileSystem) -> bool:
     """Tell whether a store_dir is not shared with other programs, as /var/lib is."""
-    listing = files.list_directory(store_dir, MAX_ENTRIES)
+    listing = files.own_rights.list_directory(store_dir, MAX_ENTRIES)
     names = [name for name in items_of(listing) if name != "lost+found"]
     own_prefixes = ("jetstream", POINT_PREFIX, UNFINISHED_COPY)
     are_all_own = all(name.startswith(own_prefixes) or ".before-" in name for name in names)

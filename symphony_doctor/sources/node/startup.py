@@ -183,7 +183,8 @@ def _read_tls_file(setting: str, path: Path, files: FileSystem, user: int | None
     if setting == KEY:
         content = files.read_key(path, _MAX_FILE_BYTES)
     else:
-        result = files.read_file(path, _MAX_FILE_BYTES)
+        # of a certificate with the wrong owner, the repair must know whether it is intact
+        result = (files.own_rights if is_denied else files).read_file(path, _MAX_FILE_BYTES)
         content = result.value if isinstance(result, Seen) else None
     if content is None:
         condition = Condition.ABSENT if _is_absent(path, files) else Condition.UNKNOWN
@@ -237,7 +238,7 @@ def _is_absent(path: Path, files: FileSystem) -> bool:
     if files.exists(path):
         return False
     parent = path.parent
-    listing = files.list_directory(parent, 1_000_000)
+    listing = files.own_rights.list_directory(parent, 1_000_000)
     if isinstance(listing, Seen):
         return True
     return listing.is_absence and (parent == path or _is_absent(parent, files))

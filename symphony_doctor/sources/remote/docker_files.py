@@ -21,6 +21,7 @@ from symphony_doctor.sources.deadline import Deadline, run_in_thread
 from symphony_doctor.sources.discovery.docker import Docker, docker_of
 from symphony_doctor.sources.files.file_system import FileSystem, UnreachedError
 from symphony_doctor.sources.files.packed import SUFFIXES
+from symphony_doctor.sources.node.ownership import cannot_read
 from symphony_doctor.sources.remote.files import RemoteFiles
 from symphony_doctor.sources.remote.script import FILE_LIMIT, HostFacts, LogEnd, PathStatus, Query
 from symphony_doctor.sources.remote.session import LIMIT, RemoteSession
@@ -39,11 +40,12 @@ _NOT_FOUND_MESSAGES: Final = (b"Could not find the file", b"No such container:pa
 class DockerFiles(RemoteFiles):
     """The files of a Docker container, read through its shell or else through ``docker cp``.
 
-    Both ways answer the same queries, so the same limits and the same protection against links apply.
+    Both ways answer the same queries, so the same limits apply. ``user`` runs the container, if that is known.
     """
 
-    def __init__(self, session: RemoteSession, directory: Path, where: str) -> None:
+    def __init__(self, session: RemoteSession, directory: Path, where: str, user: int | None = None) -> None:
         super().__init__(session, directory, where)
+        self._container_user = user
         self._docker = docker_of(session.environment)
         self._name = session.host.host
         self._archives: _Archives | None = None
@@ -80,7 +82,7 @@ class DockerFiles(RemoteFiles):
                 self.without_shell = error.missing
                 # mark the query for the server processes as done, because it needs a shell
                 self._is_watched = True
-                self._archives = _Archives(self._docker, self._name, tmpfs_mounts)
+                self._archives = _Archives(self._docker, self._name, tmpfs_mounts, self._container_user)
             else:
                 return
         # without a shell, the tar archives of docker cp answer the queries
@@ -100,7 +102,8 @@ class _CopyError(Exception):
 class _Archives:
     """The files of a container by their paths without links. ``hidden`` are mounts that ``docker cp`` shows empty."""
 
-    def __init__(self, docker: Docker, name: str, hidden: tuple[str, ...]) -> None:
+    def __init__(self, docker: Docker, name: str, hidden: tuple[str, ...], user: int | None = None) -> None:
+        self._user = user
         self._docker = docker
         self._name = name
         self._hidden = ("/proc", "/sys", "/dev", *hidden)
@@ -192,11 +195,17 @@ class _Archives:
 
         A small file may be cached already. Any other is copied from the container, which can raise ``_CopyError``.
         """
+        self._require_permission(entry)
         if entry.size > FILE_LIMIT:
             return
         is_cached = real_path in self._contents
         facts.contents[path] = self._contents[real_path] if is_cached else self._copy_end(real_path, FILE_LIMIT)
         facts.written[path] = float(entry.mtime)
+
+    def _require_permission(self, entry: tarfile.TarInfo) -> None:
+        """Raise ``_CopyError`` if the container's user may not read a file. ``docker cp`` reads as root."""
+        if cannot_read(self._user, entry.uid, entry.mode):
+            raise _CopyError
 
     def _log_end(self, path: str, budget: int) -> LogEnd:
         """Return the last ``budget`` bytes of a log. A larger compressed log has no content: its end is useless."""
@@ -205,6 +214,7 @@ class _Archives:
             entry = self._entry(real)
             if entry is None or not entry.isreg():
                 return LogEnd(PathStatus(_kind(entry)), 0, 0, 0.0, b"")
+            self._require_permission(entry)
             content = b"" if path.endswith(SUFFIXES) and entry.size > budget else self._copy_end(real, budget)
         except _CopyError:
             return LogEnd(_UNKNOWN, 0, 0, 0.0, b"")

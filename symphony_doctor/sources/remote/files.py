@@ -24,16 +24,17 @@ from symphony_doctor.formats.logs.journald import RECENT, JournaldQuery
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
 from symphony_doctor.model.jetstream import Disk
 from symphony_doctor.sources.deadline import Deadline, run_in_thread
+from symphony_doctor.sources.files.delegating_files import DelegatingFiles
+from symphony_doctor.sources.files.entries import PathEntry
 from symphony_doctor.sources.files.file_system import (
-    MAX_ENTRIES,
     FileSystem,
     Kind,
     OpenLog,
     UnreachedError,
     log_in_memory,
 )
-from symphony_doctor.sources.files.links import PathEntry, trusted_target
-from symphony_doctor.sources.files.reading import link_error, too_large
+from symphony_doctor.sources.files.reading import ServiceDeniedError, too_large
+from symphony_doctor.sources.files.service_user import ROOT, ServiceUser
 from symphony_doctor.sources.files.tree import Tree
 from symphony_doctor.sources.remote.script import (
     FILE_LIMIT,
@@ -84,12 +85,18 @@ class _CacheMissError(Exception):
 class RemoteFiles(FileSystem):
     """Cache of the files below a node's ``directory`` on a host, and of others that its configuration names."""
 
-    def __init__(self, session: QuerySession, directory: Path, where: str, *, by_root: bool = False) -> None:
-        """Start with an empty cache. ``where`` names the node in messages. With ``by_root``, root reads the files."""
+    def __init__(self, session: QuerySession, directory: Path, where: str) -> None:
+        """Start with an empty cache. ``where`` names the node in messages."""
         self.session = session
         self.directory = str(directory)
         self.where = where
-        self.by_root = by_root
+        self.find_user: Callable[[], ServiceUser] | None = None
+        """returns the user of the node's service, with whose rights root reads; it runs inside ``settle``"""
+        self._user: ServiceUser | None = None
+        self._is_root: bool | None = None
+        self._service_facts = HostFacts()
+        """the cache of the answers to that user"""
+        self._miss_count = 0
         self.facts = HostFacts()
         """the cache: all that the host has answered"""
         self.lost: Missing | None = None
@@ -104,14 +111,15 @@ class RemoteFiles(FileSystem):
         self._batch_size = FIRST_ASKED
         self._wanted: dict[Query, None] = {}
         """the cache misses of the present reader, as an ordered set"""
-        self._untrusted_links: dict[str, str] = {}
-        """the target of each symbolic link that must not be followed"""
-        self._listed_links: set[str] = set()
-        """the symbolic links that listings have shown"""
         self._is_watched = False
         """the host has reported on its processes"""
 
-    def read_file(self, path: Path | str, limit: int) -> Evidence[bytes]:
+    @property
+    def own_rights(self) -> FileSystem:
+        """Return the same files with the rights of the host's shell."""
+        return self if self.find_user is None else _OwnRights(self)
+
+    def read_file(self, path: Path | str, limit: int, *, as_service: bool = True) -> Evidence[bytes]:
         """Return a regular file of at most ``limit`` bytes from the cache. After a miss, the next round fetches it."""
         where = str(path)
         # the key is the path with ".." resolved by the host
@@ -120,23 +128,15 @@ class RemoteFiles(FileSystem):
             return _NOT_FETCHED_YET
         if "\n" in key:  # a query is one line
             return Missing.of(Reason.UNREADABLE, where, "cannot read a file with this name on another host")
-        if (link_target := self._untrusted_target_on(key)) is not None:
-            return Missing.of(Reason.LINK_NOT_FOLLOWED, where, link_target)
+        as_service = as_service and self._reads_as_service()
         # "R" asks the host to read the file; the result is None until it has answered
-        status = self._status("R", key)
+        status = self._status("R", key, as_service=as_service)
         if status is None:
             return _NOT_FETCHED_YET
-        # the file itself can be an untrusted link that no listing has shown yet
-        if status.link and (link_target := self._check_link(key)) is not None:
-            return Missing.of(Reason.LINK_NOT_FOLLOWED, where, link_target)
         is_readable_file = status.kind == "f" and status.readable
         if not is_readable_file:
-            return self._failure(status, where, "a file")
-        return self._cached_content(key, where, limit)
-
-    def _cached_content(self, key: str, where: str, limit: int) -> Evidence[bytes]:
-        """Return the fetched content of the readable file at ``key``, unless it is larger than ``limit`` bytes."""
-        content = self.facts.contents.get(key)
+            return _for_service(self._failure(status, where, "a file"), as_service=as_service)
+        content = self._facts(as_service=as_service).contents.get(key)
         # the host omits a file that is too large, so ask for its size ("S")
         size = len(content) if content is not None else self._fact("S", key, self.facts.sizes)
         max_bytes = min(limit, FILE_LIMIT)
@@ -149,45 +149,49 @@ class RemoteFiles(FileSystem):
     def read_key(self, path: Path, limit: int) -> bytes | None:  # noqa: ARG002 - a public key is short
         """Return the public key of a private key, which stays on its host; ``None`` if it is unknown."""
         key = self._key(path)
-        if key is None or "\n" in key or self._untrusted_target_on(key) is not None:
+        if key is None or "\n" in key:
             return None
         return self._text(Query("Q", key)).replace(b"\3", b"\n") or None
 
-    def list_directory(self, path: Path | str, limit: int) -> Evidence[tuple[str, ...]]:
+    def list_directory(self, path: Path | str, limit: int, *, as_service: bool = True) -> Evidence[tuple[str, ...]]:
         """Return the sorted names in a directory from the cache. After a miss, the next round fetches them.
 
-        A directory with more than ``limit`` entries, or behind an untrusted link, is refused.
+        A directory with more than ``limit`` entries is refused.
         """
         where = str(path)
         # the key is the path with ".." resolved by the host
         key = self._key(path)
         if key is None:
             return _NOT_FETCHED_YET
-        if (link_target := self._untrusted_target_on(key)) is not None:
-            return Missing.of(Reason.LINK_NOT_FOLLOWED, where, link_target)
+        as_service = as_service and self._reads_as_service()
         # "L" asks the host for a listing; the result is None until it has answered
-        status = self._status("L", key)
+        status = self._status("L", key, as_service=as_service)
         if status is None:
             return _NOT_FETCHED_YET
-        # the directory itself can be an untrusted link that no listing has shown yet
-        if status.link and (link_target := self._check_link(key)) is not None:
-            return Missing.of(Reason.LINK_NOT_FOLLOWED, where, link_target)
         is_readable_directory = status.kind == "d" and status.readable
         if not is_readable_directory:
-            return self._failure(status, where, "a directory")
-        return self._cached_names(key, where, limit)
-
-    def _cached_names(self, key: str, where: str, limit: int) -> Evidence[tuple[str, ...]]:
-        """Return the sorted names in a directory that the host has listed, unless there are more than ``limit``.
-
-        ``key`` is the directory's path in the cache, and ``where`` is its path as the caller wrote it.
-        """
-        entries = self.facts.names[key]
+            return _for_service(self._failure(status, where, "a directory"), as_service=as_service)
+        entries = self._facts(as_service=as_service).names[key]
         if len(entries) > limit:
             return Missing.of(Reason.TOO_MANY_ENTRIES, where, f"{limit:,}")
-        # remember the symbolic links (kind "l"), so that later reads through them are checked
-        self._note_links(key, (name for name, kind in entries if kind == "l"))
         return Seen(tuple(sorted(name for name, _ in entries)), where)
+
+    def _reads_as_service(self) -> bool:
+        """Tell whether the shell is root's, and the service's user is not. Raises ``_CacheMissError`` until known."""
+        if self.find_user is None or self._is_root is False:
+            return False
+        if self._user is None:
+            miss_count = self._miss_count
+            is_root = self._is_root or self.reading_user() in {0, None}
+            user = self.find_user() if is_root else ROOT
+            if self._miss_count != miss_count:
+                raise _CacheMissError
+            self._is_root = is_root
+            self._user = replace(user, homes=user.homes or (self.directory,))
+        return bool(self._user.number)
+
+    def _facts(self, *, as_service: bool) -> HostFacts:
+        return self._service_facts if as_service else self.facts
 
     def kind(self, path: Path | str) -> Kind | None:
         """Return the file type at a path, following links."""
@@ -215,7 +219,8 @@ class RemoteFiles(FileSystem):
 
     def written_at(self, path: Path) -> float | None:
         """Return when a file that was read was last written, by the clock of its host."""
-        return self.facts.written.get(self._key(path) or "")
+        key = self._key(path) or ""
+        return self._service_facts.written.get(key, self.facts.written.get(key))
 
     def entry(self, path: Path) -> PathEntry | None:
         """Return the type, mode and owner at a path."""
@@ -226,9 +231,8 @@ class RemoteFiles(FileSystem):
         return self._fact("M", self._key(path), self.facts.changed)
 
     def tree(self, path: Path) -> Tree | None:
-        """Return all that is below a directory, unless an untrusted link leads to it."""
-        is_listed = isinstance(self.list_directory(path, MAX_ENTRIES), Seen)
-        return self._fact("Y", self._key(path), self.facts.trees) if is_listed else None
+        """Return the types, modes and owners of all that is below a directory."""
+        return self._fact("Y", self._key(path), self.facts.trees)
 
     def disk(self, path: Path) -> Disk | None:
         """Return the file system that a directory is on, as df reports it on the host."""
@@ -240,21 +244,22 @@ class RemoteFiles(FileSystem):
     def prepare_logs(self, paths: Sequence[Path], budget: int) -> None:
         """Fetch the ends of these logs, newest first, up to ``budget`` bytes in total."""
         resolved_keys = (key for key in map(self._key, paths) if key is not None)
-        keys = tuple(key for key in resolved_keys if "\n" not in key and self._untrusted_target_on(key) is None)
-        if any(key not in self.facts.logs for key in keys):
-            self._want(Query("G", paths=keys, budget=budget))
+        keys = tuple(key for key in resolved_keys if "\n" not in key)
+        as_service = self._reads_as_service()
+        if any(key not in self._facts(as_service=as_service).logs for key in keys):
+            self._want(Query("G", paths=keys, budget=budget, as_service=as_service))
         if self._wanted:
             raise _CacheMissError
 
     def open_log(self, path: Path) -> OpenLog:
         """Open a log that was fetched. Raises ``OSError`` as for a file of this machine."""
         key = self._key(path) or ""
-        if (link_target := self._untrusted_target_on(key)) is not None:
-            raise link_error(path, link_target)
-        log = self.facts.logs.get(key)
+        log = self._service_facts.logs.get(key) or self.facts.logs.get(key)
         if log is None or log.status.kind in _ABSENT_KINDS:
             raise OSError(errno.ENOENT, "no such file", str(path))
         if log.status.kind in _BLOCKED_KINDS or not log.status.readable:
+            if key in self._service_facts.logs:
+                raise ServiceDeniedError(path)
             raise PermissionError(errno.EACCES, "permission denied", str(path))
         # a log that has a size and no content was too large to fetch
         if log.size and not log.content:
@@ -352,12 +357,15 @@ class RemoteFiles(FileSystem):
             self._want(Query("W"))
 
     async def exchange(self, lines: Iterable[str], deadline: Deadline) -> bytes:
-        """Return the answer to one round of the script, without keeping it. Raises ``UnreachedError``."""
+        """Return the service's answer to one round of the script, without keeping it. Raises ``UnreachedError``."""
+        reader = self._user if self._user is not None and self._user.number else None
+        if self._user is None and self.find_user is not None and await self.settle(self._reads_as_service, deadline):
+            reader = self._user
         async with self._fetching:
             if (failure := self.lost or self.without_shell) is not None:
                 raise UnreachedError(failure)
             try:
-                answer = await self.session.ask(round_of(lines), deadline)
+                answer = await self.session.ask(round_of(lines, reader), deadline)
             except UnreachedError as error:
                 self.lost = error.missing
                 raise
@@ -415,8 +423,8 @@ class RemoteFiles(FileSystem):
         """Clear the cache, and keep the connection. A lost connection stays lost."""
         self.facts = HostFacts()
         self._is_watched = False
-        self._untrusted_links.clear()
-        self._listed_links.clear()
+        self._service_facts = HostFacts()
+        self._user = None
 
     def resume(self) -> None:
         """Drop the unanswered queries, and accept new ones. The session must have been reset."""
@@ -429,9 +437,20 @@ class RemoteFiles(FileSystem):
 
     async def _ask(self, asks: tuple[Query, ...], deadline: Deadline) -> None:
         """Send one round of queries to the host, and add its answers to the cache. Raises ``UnreachedError``."""
+        own_queries = tuple(query for query in asks if not query.as_service)
+        service_queries = tuple(query for query in asks if query.as_service)
         try:
-            answer = await self.session.ask(request(asks), deadline)
-            await run_in_thread(lambda: add_answers(self.facts, asks, answer), deadline)
+            if own_queries:
+                answer = await self.session.ask(request(own_queries), deadline)
+                await run_in_thread(partial(add_answers, self.facts, own_queries, answer), deadline)
+            # after ``forget``, the readers find the user anew and ask again
+            if service_queries and (user := self._user) is not None:
+                answer = await self.session.ask(request(service_queries, user), deadline)
+                if not answer:
+                    why = f"cannot read as user {user.number}, who runs Symphony. Install setpriv on the host"
+                    raise UnreachedError(Missing.of(Reason.NO_CONNECTION, self.where, why))  # noqa: TRY301
+                parse = partial(add_answers, self._service_facts, service_queries, answer, user.homes)
+                await run_in_thread(parse, deadline)
             self._is_watched = self._is_watched or Query("W") in asks
         except UnreachedError as error:
             self.lost = error.missing
@@ -443,6 +462,7 @@ class RemoteFiles(FileSystem):
     def _want(self, ask: Query) -> None:
         """Note a cache miss for the next round. Abort the reader once a whole batch is wanted."""
         self._wanted[ask] = None
+        self._miss_count += 1
         if len(self._wanted) >= self._batch_size:
             raise _CacheMissError
 
@@ -476,109 +496,20 @@ class RemoteFiles(FileSystem):
         """Return a path without links, as the host resolves it; ``None`` until that was fetched."""
         return self._fact("C", key, self.facts.real)
 
-    def _status(self, verb: str, key: str) -> PathStatus | None:
+    def _status(self, verb: str, key: str, *, as_service: bool = False) -> PathStatus | None:
         """Return a path's status once the query ``verb`` was answered for it. Until then, ask and return ``None``."""
         if "\n" in key:
             return PathStatus("n")
-        answered_paths = {"R": self.facts.read, "L": self.facts.names.keys(), "P": self.facts.status.keys()}[verb]
+        facts = self._facts(as_service=as_service)
+        answered_paths = {"R": facts.read, "L": facts.names.keys(), "P": facts.status.keys()}[verb]
         if key not in answered_paths:
-            self._want(Query(verb, key))
+            self._want(Query(verb, key, as_service=as_service))
             return None
-        return self.facts.status.get(key)
+        return facts.status.get(key)
 
     def _status_of(self, path: Path | str) -> PathStatus | None:
         key = self._key(path)
         return self._status("P", key) if key is not None else None
-
-    def _note_links(self, directory: str, names: Iterable[str]) -> None:
-        """Record the links in a listed directory, and start to check where they lead."""
-        for link in (f"{directory}/{name}" for name in names):
-            self._listed_links.add(link)
-            if "/systemd/system" in directory:
-                continue  # of its hundreds of links, hardly any is read
-            # all links take the same round, and only a read through one has to wait for it
-            with suppress(_CacheMissError):
-                self._check_link(link)
-
-    def _check_link(self, link: str) -> str | None:
-        """Return the target of a symbolic link that must not be followed, and remember it; ``None`` for other links.
-
-        Only a link that leaves both its own directory and the node's can be refused: it could lead to a file that the
-        node's owner may not read. The owners and modes on its way then decide. Raises ``_CacheMissError`` until those
-        were fetched.
-        """
-        directory, _, _ = link.rpartition("/")
-        if directory == self.directory and not self.by_root:
-            # without root, trust the links directly in the node directory, such as one to a store on another disk
-            return None
-        # the paths with all links resolved by the host; each is None until it was fetched
-        target = self._real(link)
-        real_directory = self._real(directory)
-        real_node_directory = self._real(self.directory)
-        if target and real_directory and real_node_directory:
-            stays_inside = f"{target}/".startswith((f"{real_directory}/", f"{real_node_directory}/"))
-            if not stays_inside:
-                self._record_if_untrusted(link, target, real_directory)
-        return self._untrusted_links.get(link)
-
-    def _record_if_untrusted(self, link: str, target: str, real_directory: str) -> None:
-        """Remember a link as untrusted, unless the owners and modes on the way to its ``target`` allow following it.
-
-        If some of them are not cached yet, ask for them and raise ``_CacheMissError``.
-        """
-        unfetched: list[str] = []
-        # the lookup of owners and modes appends each path that is not cached to ``unfetched``
-        is_trusted = trusted_target(link, real_directory, partial(self._cached_entry, unfetched)) == target
-        if unfetched:
-            # request all parents of the link and of its target together, so that most links need one round
-            for path in (*unfetched, link, target, real_directory):
-                for ancestor in map(str, (path, *Path(path).parents)):
-                    if ancestor not in self.facts.entries:
-                        # "O" asks the host for the owner and the mode
-                        self._want(Query("O", ancestor))
-            raise _CacheMissError
-        if not is_trusted:
-            self._untrusted_links[link] = target
-
-    def _cached_entry(self, unfetched: list[str], path: str) -> PathEntry | None:
-        """Return the entry at a path; add the path to ``unfetched`` if the host was not asked for it yet."""
-        if path not in self.facts.entries and "\n" not in path:
-            unfetched.append(path)
-        return self.facts.entries.get(path)
-
-    def _untrusted_target_on(self, key: str) -> str | None:
-        """Return the target of the deepest link in the path ``key`` that must not be followed, or ``None``.
-
-        Such an untrusted link could lead to a file that the node's owner may not read. Only known links are checked,
-        and links become known when their directory is listed. As root, the path's first entry below the node directory
-        is checked even without a listing.
-        """
-        if self.by_root:
-            self._check_first_entry(key)
-        if not self._untrusted_links and not self._listed_links:
-            return None
-        parts = key.split("/")
-        for length in range(len(parts), 1, -1):
-            path = "/".join(parts[:length])
-            target = self._check_link(path) if path in self._listed_links else self._untrusted_links.get(path)
-            if target:
-                return target
-        return None
-
-    def _check_first_entry(self, key: str) -> None:
-        """Record in ``_untrusted_links`` if a path leaves the node directory through an untrusted link directly in it.
-
-        For the path ``NODE/storage/jetstream``, the entry ``NODE/storage`` is checked.
-        """
-        node_prefix = f"{self.directory}/"
-        if not key.startswith(node_prefix):
-            return
-        first_name, _, _ = key.removeprefix(node_prefix).partition("/")
-        first_entry = node_prefix + first_name
-        # "P" asks the host for the status of a path; the result is None until it has answered
-        status = self._status("P", first_entry)
-        if status is not None and status.link:
-            self._check_link(first_entry)
 
     def _failure(self, status: PathStatus, where: str, expected: str) -> Missing:
         """Return why a path with this status cannot be read as the ``expected`` type, such as ``a file``."""
@@ -590,3 +521,27 @@ class RemoteFiles(FileSystem):
         if kind is not None and kind != expected:
             return Missing.of(Reason.WRONG_KIND, where, f"{kind}; expected {expected}")
         return Missing.of(Reason.REMOTE_PERMISSION_DENIED, where)
+
+
+def _for_service(failure: Missing, *, as_service: bool) -> Missing:
+    """Return a failed read with the right advice: sudo does not open a file that is closed to the service."""
+    is_closed = as_service and failure.reason is Reason.REMOTE_PERMISSION_DENIED
+    return Missing.of(Reason.SERVICE_DENIED, failure.where) if is_closed else failure
+
+
+class _OwnRights(DelegatingFiles):
+    """The files of a host with the rights of its shell."""
+
+    def __init__(self, files: RemoteFiles) -> None:
+        super().__init__(files)
+        self._remote = files
+
+    @property
+    def own_rights(self) -> FileSystem:
+        return self
+
+    def read_file(self, path: Path | str, limit: int) -> Evidence[bytes]:
+        return self._remote.read_file(path, limit, as_service=False)
+
+    def list_directory(self, path: Path | str, limit: int) -> Evidence[tuple[str, ...]]:
+        return self._remote.list_directory(path, limit, as_service=False)

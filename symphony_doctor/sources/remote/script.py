@@ -37,6 +37,9 @@ come in the same order:
     f path      its content and a plus sign, which is missing after an error; alone in its round
     W           nothing; the processes of servers follow later
 
+A round that begins with ``as USER GROUPS DIRECTORY`` instead of ``go`` is answered by a process of that user, which
+works in that directory. So root reads a node's files with the rights of its service.
+
 A round is compressed, so its output comes late. Meanwhile, bytes on standard error show that it makes progress.
 A watchdog reads a copy of the output of journalctl, and stops it when its time is over.
 
@@ -50,9 +53,10 @@ from __future__ import annotations
 import io
 import os
 import re
+import shlex
 import stat
 import tarfile
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
 from itertools import chain
 from typing import Final
@@ -65,9 +69,11 @@ from symphony_doctor.formats.services.process_start import start_time
 from symphony_doctor.formats.services.systemd_unit import ANSWER_SECONDS
 from symphony_doctor.model.instance import OpenFiles
 from symphony_doctor.model.jetstream import Disk
+from symphony_doctor.remedies.scripts import library_function
+from symphony_doctor.sources.files.entries import PathEntry
 from symphony_doctor.sources.files.file_system import device_of, inode_of, shared_directory
-from symphony_doctor.sources.files.links import PathEntry
 from symphony_doctor.sources.files.packed import packing_of
+from symphony_doctor.sources.files.service_user import ServiceUser
 from symphony_doctor.sources.files.tree import MAX_IN_TREE, Tree
 
 FILE_LIMIT: Final = 4 * 1024 * 1024
@@ -75,6 +81,8 @@ FILE_LIMIT: Final = 4 * 1024 * 1024
 
 MAX_PROCESSES: Final = 50
 """Server processes that one host reports."""
+
+_HOME: Final = "/proc/self/cwd"
 
 GREETING: Final = b"symphony-doctor 1"
 
@@ -87,23 +95,25 @@ DEFINE_PUBLIC_KEY: Final = (
 )
 """Prints the public key of a key file, a word if it has no complete key, and nothing if openssl fails."""
 
-_SCRIPT: Final = r"""
-s=$1; LC_ALL=C; export LC_ALL; unset TAR_OPTIONS GZIP CDPATH; set -f
+_FUNCTIONS: Final = r"""
+LC_ALL=C; export LC_ALL; unset TAR_OPTIONS GZIP CDPATH; set -f
 n='
 '
 listens='s/^ *[0-9]*: [0-9A-F]*:\([0-9A-F]*\) [0-9A-F]*:[0-9A-F]* 0A .*/\1/p'
 exec 4>&2
 tick() { printf '\006' >&4; }
+closed() { case $(ls -Ld "$1/" 2>&1) in *"ermission denied") k=x;; esac; }
 what() {
   r=-; h=-; [ -r "$1" ] && r=r; [ -h "$1" ] && h=l
   if [ -d "$1" ]; then k=d; elif [ -f "$1" ]; then k=f; elif [ -p "$1" ]; then k=p
   elif [ -S "$1" ]; then k=s; elif [ -c "$1" ]; then k=c; elif [ -b "$1" ]; then k=b
-  elif [ -h "$1" ]; then k=l; elif [ -e "$1" ]; then k=o
+  elif [ -h "$1" ]; then k=l; closed "$1"; elif [ -e "$1" ]; then k=o
   else
     k=n; q=$1
     while case $q in */*) ;; *) false;; esac && q=${q%/*} && [ -n "$q" ]; do
       if [ -d "$q" ]; then [ -x "$q" ] || k=x; break; fi
       if [ -e "$q" ]; then k=t; break; fi
+      if [ -h "$q" ]; then closed "$q"; break; fi
     done
   fi
 }
@@ -199,7 +209,7 @@ answer() {
   Q) line "$(public_key "$2" 2>/dev/null | tr '\n' '\003')" >&3;;
   H) line "$(sha256sum <"$2")" 2>/dev/null >&3;;
   f) [ -f "$2" ] && [ ! -h "$2" ] && head -c "$left" "$2" 2>/dev/null >&3 && printf + >&3 || printf - >&3;;
-  W) { o=$(servers 2>/dev/null); printf 'MARK%s\nMARK' "$o" >&2; } >/dev/null 3>&- &;;
+  W) { o=$(servers 2>/dev/null); printf '%s%s\n%s' "$mark" "$o" "$mark" >&2; } >/dev/null 3>&- &;;
   esac
 }
 waiting() {
@@ -284,11 +294,22 @@ round() {
   [ -z "$f" ] || printf '%s\n' "$f" | quoted | xargs sh -c 'find -L "$@" -prune -type f -size -LIMITc' sh 2>/dev/null |
     quoted | xargs sh -c '[ $# -eq 0 ] || tar -c -h -f - "$@"' sh 2>/dev/null
 }
+"""
+
+_MAIN: Final = r"""
+s=$1; mark=MARK; eval "$functions"
+queries() { while IFS= read -r a && [ "$a" != . ]; do printf '%s\n' "$a"; done; echo .; }
+service_round() {
+  a=${1#* }; reader=${a%% *}; a=${a#* }; SERVICE_GROUPS=${a%% *}
+  q=$(queries); cd "${a#* }" 2>/dev/null || cd /proc
+  printf '%s\n' "$q" | as_reader sh -c "$functions round"
+}
+any_round() { case $1 in as*) (service_round "$1");; *) (round);; esac; }
 z=; command -v gzip >/dev/null 2>&1 && z=z
 v=; for t in tar find xargs sed ls head tail; do command -v "$t" >/dev/null 2>&1 || v="$v $t"; done
 printf 'symphony-doctor 1\n%s\n%s\nMARK' "$s" "$v"
 while IFS= read -r a; do
-  if [ -n "$z" ]; then printf z; round | gzip -1c; else printf p; round; fi
+  if [ -n "$z" ]; then printf z; any_round "$a" | gzip -1c; else printf p; any_round "$a"; fi
   printf '%s' 'MARK'
 done
 exit 0
@@ -307,6 +328,7 @@ class Query(Struct, frozen=True):
     paths: tuple[str, ...] = ()
     budget: int = 0
     seconds: tuple[int, int] | None = None
+    as_service: bool = False
 
     @property
     def lines(self) -> Iterator[str]:
@@ -382,30 +404,49 @@ class AnswerError(ValueError):
 
 def script(mark: str) -> bytes:
     """Return the script with its limits filled in. It writes the separator ``mark`` after each answer."""
-    text = _SCRIPT.replace("DEFINE_PUBLIC_KEY", DEFINE_PUBLIC_KEY).replace("CUT_OFF", journald.CUT_OFF.decode())
+    text = _FUNCTIONS.replace("DEFINE_PUBLIC_KEY", DEFINE_PUBLIC_KEY).replace("CUT_OFF", journald.CUT_OFF.decode())
     for selection in (journald.RECENT, journald.LONG, journald.KERNEL):
         text = text.replace(f"JOURNAL_{selection.verb}", " ".join((str(selection.most_bytes), *selection.options)))
     text = text.replace("MAX_IN_TREE", str(MAX_IN_TREE)).replace("MAX_PROCESSES", str(MAX_PROCESSES))
     text = text.replace("ANSWER_SECONDS", str(ANSWER_SECONDS)).replace("ONLY_USED_FIELDS", journald.ONLY_USED_FIELDS)
-    return text.replace("MARK", mark).replace("LIMIT", str(FILE_LIMIT + 1)).encode()
+    functions = shlex.quote(text.replace("LIMIT", str(FILE_LIMIT + 1)))
+    return f"functions={functions}\n{library_function('as_reader')}{_MAIN.replace('MARK', mark)}".encode()
 
 
-def request(asks: tuple[Query, ...]) -> bytes:
+def request(asks: tuple[Query, ...], reader: ServiceUser | None = None) -> bytes:
     """Encode a round of queries."""
-    return round_of(chain.from_iterable(query.lines for query in asks))
+    return round_of(chain.from_iterable(query.lines for query in asks), reader)
 
 
-def round_of(lines: Iterable[str]) -> bytes:
-    """Encode query lines as a round."""
-    return b"".join(os.fsencode(line) + b"\n" for line in ("go", *lines, "."))
+def round_of(lines: Iterable[str], reader: ServiceUser | None = None) -> bytes:
+    """Encode query lines as a round. A ``reader`` answers it instead of root, and starts in its first home."""
+    start = "go"
+    if reader is not None:
+        start = f"as {reader.number} {','.join(map(str, reader.groups))} {reader.homes[0]}"
+        lines = [_from_home(line, reader.homes) for line in lines]
+    return b"".join(os.fsencode(line) + b"\n" for line in (start, *lines, "."))
 
 
-def add_answers(facts: HostFacts, asks: tuple[Query, ...], data: bytes) -> None:
-    """Parse the answers to a round into ``facts``. Raises ``AnswerError``."""
+def _from_home(text: str, homes: Iterable[str]) -> str:
+    """Let the path at the end of a query begin in the reader's home, whose own path can be closed to that user."""
+    before, slash, rest = text.partition("/")
+    home = next((home for home in homes if f"/{rest}/".startswith(f"{home}/")), None)
+    return text if home is None else f"{before}{_HOME}{(slash + rest).removeprefix(home)}"
+
+
+def add_answers(facts: HostFacts, asks: tuple[Query, ...], data: bytes, homes: Sequence[str] = ()) -> None:
+    """Parse the answers to a round into ``facts``. ``homes`` are those of its reader. Raises ``AnswerError``."""
     reader = io.BytesIO(data)
     for ask in asks:
         _add_answer(facts, ask, reader)
-    _add_archived_files(facts, {ask.path for ask in asks if ask.verb == "R"}, data[reader.tell() :])
+    paths = [ask.path for ask in asks if ask.verb == "R"]
+    archived = HostFacts()
+    _add_archived_files(archived, {_from_home(path, homes) for path in paths}, data[reader.tell() :])
+    for path in paths:
+        name = _from_home(path, homes)
+        if name in archived.contents:
+            facts.contents[path] = archived.contents[name]
+            facts.written[path] = archived.written[name]
 
 
 def _add_answer(facts: HostFacts, query: Query, reader: io.BytesIO) -> None:  # noqa: C901, PLR0912 - one case for each verb

@@ -25,8 +25,8 @@ from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.report import Report
 from symphony_doctor.model.words import join_names
 from symphony_doctor.sources.files.delegating_files import DelegatingFiles
+from symphony_doctor.sources.files.entries import PathEntry
 from symphony_doctor.sources.files.file_system import FileSystem, Kind
-from symphony_doctor.sources.files.links import PathEntry
 from symphony_doctor.sources.node.directory import NodeDirectory
 from symphony_doctor.sources.node_hosts import NodeHosts
 from symphony_doctor.sources.request import Request

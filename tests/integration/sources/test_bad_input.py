@@ -93,20 +93,19 @@ def test_cf001_fault_unusable_file(case: str, name: str, tree: Path) -> None:
     assert len(found[0]["title"]) < 200
 
 
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can give files to another user")
 @pytest.mark.parametrize("name", ["nats.config", "symphony.config"])
-def test_cf001_near_miss_a_link_that_root_does_not_follow(name: str, tree: Path) -> None:
-    """Root does not follow a link that every user can change: that is an access problem, not a fault."""
+def test_cf001_near_miss_a_link_to_a_file_of_root(name: str, tree: Path) -> None:
+    """Root does not read what the node's owner may not: that is an access problem, not damage."""
     path = tree / "node2" / name
-    path.unlink()
-    path.symlink_to("/dev/zero")
-    path.parent.chmod(0o777)
+    path.rename(tree / "private").chmod(0o600)
+    path.symlink_to(tree / "private")
+    for owned in (path.parent, *path.parent.rglob("*")):
+        os.lchown(owned, 4321, 4321)
     done = diagnose(tree)
-    if os.geteuid():
-        assert "is a character device; expected a file" in done.findings("CF001")[0]["evidence"][0]["actual"]
-        return
     assert not done.findings("CF001")
     assert (done.check("CF001")["status"], done.check("CF001")["unproven"]) == ("skipped", True)
-    assert f"{path} is behind a link to /dev/zero" in json.dumps(done.check("CF001"))
+    assert f"{path}: the user that runs Symphony may not read it" in json.dumps(done.check("CF001"))
 
 
 def test_cf001_near_miss_no_permission(tree: Path) -> None:

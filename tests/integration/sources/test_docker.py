@@ -100,10 +100,8 @@ def test_an_image_without_a_shell_is_read_within_the_same_limits(docker: Daemon,
     (tmp_path / "Dockerfile").write_text(f"FROM {IMAGE}\nRUN rm /bin/sh\n")
     docker.docker("build", "--quiet", "--network=none", "--tag=bare", tmp_path)
     node = shutil.copytree(origin / "node1", tmp_path / "node1")
-    first, second, *_ = sorted((node / "accounts").glob("*.jwt"))
+    first, *_ = sorted((node / "accounts").glob("*.jwt"))
     first.write_text("damaged")
-    second.unlink()
-    second.symlink_to("/etc/hostname")
     with (node / "storage" / "jetstream" / "large").open("wb") as large:
         large.truncate(300 * 1024 * 1024)
     docker.docker("run", "--detach", "--init", "--name=bare", "--network=none", f"--volume={node}:/opt", "bare")
@@ -113,7 +111,6 @@ def test_an_image_without_a_shell_is_read_within_the_same_limits(docker: Daemon,
     )
 
     assert any(first.stem == each["subject"]["name"] for each in done.findings("AC003"))
-    assert "is behind a link to /etc/hostname" in done.out
     assert "exceeds 268,435,456 bytes" in done.out
     assert not any(code.startswith(("JS", "DL")) for code in done.codes)
 

@@ -19,7 +19,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.lab.identity import create_identity
 from symphony_doctor.lab.layout import NodeAddress, write_node
-from symphony_doctor.model.evidence import Evidence, EvidenceState, Missing, Reason, Seen
+from symphony_doctor.model.evidence import Evidence, EvidenceState, Missing, Seen
 from symphony_doctor.model.jetstream import Disk
 from symphony_doctor.model.log import Log
 from symphony_doctor.sources.deadline import Deadline
@@ -48,11 +48,9 @@ def behind() -> Iterator[Callable[..., RemoteFiles]]:
     """Return a function that gives the file system of a directory behind a shell."""
     shells: list[Shell] = []
 
-    def connect(
-        directory: Path, *shell: str, path: str | None = None, powerless: bool = False, by_root: bool = False
-    ) -> RemoteFiles:
+    def connect(directory: Path, *shell: str, path: str | None = None, powerless: bool = False) -> RemoteFiles:
         shells.append(Shell(shell or ("sh",), path, powerless=powerless))
-        return RemoteFiles(shells[-1], directory, f"ssh://n1{directory}", by_root=by_root)
+        return RemoteFiles(shells[-1], directory, f"ssh://n1{directory}")
 
     yield connect
     for each in shells:
@@ -235,61 +233,12 @@ def test_what_is_no_file_or_too_large_is_not_sent(node: Path, behind: Callable[.
     assert missing(settled(files, node / "a\nb")).state is EvidenceState.UNREADABLE
 
 
-def test_a_link_that_was_found_is_not_followed_out_of_the_directory(
-    node: Path, tmp_path: Path, behind: Callable[..., RemoteFiles]
-) -> None:
-    secret = tmp_path / "secret.jwt"
-    secret.write_text("not for the doctor")
-    (tmp_path / "streams").mkdir()
-    (node / "accounts" / "out.jwt").symlink_to(secret)
-    (node / "accounts" / "in.jwt").symlink_to("torn.jwt")
-    (node / "accounts").chmod(0o777)
-    files = behind(node)
-    found, _ = read_files(node, files)
-
-    assert isinstance(found.account_files, Seen)
-    flaws = {each.name: each.token for each in found.account_files.value if not hasattr(each.token, "subject")}
-    assert set(flaws) == {"out.jwt", "in.jwt", "torn.jwt"}
-    assert "which is not trusted" in str(flaws["out.jwt"])
-    assert str(flaws["in.jwt"]) == str(flaws["torn.jwt"])
-
-
 def test_a_link_in_the_nodes_own_directory_is_its_peoples_way(node: Path, behind: Callable[..., RemoteFiles]) -> None:
     moved = node.with_name("accounts elsewhere")
     (node / "accounts").rename(moved)
     (node / "accounts").symlink_to(moved)
 
     assert without_disk(read_files(node, behind(node))[0]) == without_disk(read_files(node, LOCAL)[0])
-
-
-def test_root_follows_a_link_out_of_the_directory_unless_others_can_change_it(
-    node: Path, tmp_path: Path, behind: Callable[..., RemoteFiles]
-) -> None:
-    (tmp_path / "secret").write_text("not for the doctor")
-    (node / "file").symlink_to(tmp_path / "secret")
-    (node / "folder").symlink_to(tmp_path)
-    (node / "own").symlink_to("accounts/torn.jwt")
-
-    for path in (node / "file", node / "folder" / "secret"):
-        assert settled(behind(node, by_root=True), path) == Seen(b"not for the doctor", str(path))
-    node.chmod(0o777)
-    as_root = behind(node, by_root=True)
-    as_owner = behind(node)
-    for path in (node / "file", node / "folder" / "secret"):
-        assert missing(settled(as_root, path)).reason is Reason.LINK_NOT_FOLLOWED
-        assert settled(as_owner, path) == Seen(b"not for the doctor", str(path))
-    assert settled(as_root, node / "own") == Seen(b"eyJ", str(node / "own"))
-
-
-def test_a_link_in_a_directory_that_was_not_listed_is_not_followed_out(
-    node: Path, tmp_path: Path, behind: Callable[..., RemoteFiles]
-) -> None:
-    (tmp_path / "secret").write_text("not for the doctor")
-    (node / "accounts" / "out.jwt").symlink_to(tmp_path / "secret")
-
-    (node / "accounts").chmod(0o777)
-
-    assert missing(settled(behind(node), node / "accounts" / "out.jwt")).reason is Reason.LINK_NOT_FOLLOWED
 
 
 def test_a_directory_that_is_not_there_is_a_slip_in_the_url(tmp_path: Path, behind: Callable[..., RemoteFiles]) -> None:

@@ -13,9 +13,10 @@ import pytest
 from symphony_doctor.model.evidence import Evidence, Seen
 from symphony_doctor.model.jetstream import StreamDirectory
 from symphony_doctor.sources.deadline import Deadline
-from symphony_doctor.sources.files.confined_files import ConfinedFiles
 from symphony_doctor.sources.files.file_system import LOCAL, FileSystem, LocalFiles
 from symphony_doctor.sources.files.read_ahead import FilesAhead
+from symphony_doctor.sources.files.service_files import ServiceFiles
+from symphony_doctor.sources.files.service_user import ROOT
 from symphony_doctor.sources.node.store import StoreDirectory
 from symphony_doctor.sources.node.stream_configs import StreamConfigReader
 
@@ -75,10 +76,10 @@ def descriptors() -> int:
 
 
 @pytest.mark.quick_cases(1)
-@pytest.mark.parametrize("local", ["plain", "confined"])
+@pytest.mark.parametrize("local", ["plain", "service"])
 @pytest.mark.parametrize("again", [False, True], ids=["once", "twice"])
 def test_the_same_is_found_with_it_and_without(node: Path, local: str, again: bool) -> None:  # noqa: FBT001
-    files: LocalFiles = LOCAL if local == "plain" else ConfinedFiles(node)
+    files: LocalFiles = LOCAL if local == "plain" else ServiceFiles(node, lambda: ROOT)
     opened = descriptors()
     ahead = FilesAhead(files)
     found = read(ahead, node / "jetstream", again=again)

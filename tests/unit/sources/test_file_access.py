@@ -9,8 +9,8 @@ import pytest
 from msgspec.structs import replace
 
 from symphony_doctor.sources.files.delegating_files import DelegatingFiles
+from symphony_doctor.sources.files.entries import PathEntry
 from symphony_doctor.sources.files.file_system import LOCAL
-from symphony_doctor.sources.files.links import PathEntry
 from symphony_doctor.sources.node.file_access import is_in_container_of_server, read_access
 
 
