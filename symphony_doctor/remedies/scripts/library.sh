@@ -73,9 +73,10 @@ open_private() {
     exec 9<"$1/."
     private=/proc/self/fd/9
     # another user may have exchanged it since its creation. Only root is sure to own the directories that it makes
-    user_id=$(id -u)
-    case $user_id:$(stat -Lc %u:%A "$private"):$(readlink "$private") in
-    0:0:drwx--?---:*/"${1##*/}" | [1-9]*/"${1##*/}") ;;
+    uid=$(id -u)
+    last=${1##*/}
+    case $uid:$(stat -Lc %u:%A "$private"):$(readlink "$private") in
+    0:0:drwx--?---:*/"$last" | [1-9]*/"$last") ;;
     *) fail "$1 is not private" ;;
     esac
 }

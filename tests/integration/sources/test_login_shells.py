@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 
+from symphony_doctor.changes.nodes import files
 from symphony_doctor.changes.nodes.shell import NodeFailed, NodeShell
 from symphony_doctor.changes.session.remote_lock import locked_remotely
 from symphony_doctor.common.errors import LockedError
@@ -90,6 +91,40 @@ def test_the_doctor_reads_runs_copies_and_locks(login_shell, sudo, folder, tmp_p
     with sshd.host(tmp_path / "host", operator=True, login_shell=login_shell, sudo_password=asks) as server:
         host = SshHost("127.0.0.1", server.user, server.port, sudo=sudo != "without sudo")
         asyncio.run(use(NodeShell("node1", NodeDirectory(folder, host=host), server.environment, ""), host))
+
+
+@pytest.mark.parametrize("asks", [False, True], ids=["sudo", "sudo with a password"])
+def test_sudo_records_the_scripts_but_no_content_of_a_file(asks, folder, tmp_path, monkeypatch):
+    monkeypatch.setattr(remote_sudo, "_hosts", remote_sudo._Hosts())
+    monkeypatch.setattr(remote_sudo, "accepted_passwords", {sshd.OPERATOR: sshd.PASSWORD})
+    canary = b"stands-for-a-seed"
+    path = str(folder / "symphony.config")
+    records = tmp_path / "records"
+
+    async def use(shell: NodeShell, host: SshHost) -> None:
+        await files.write(shell, path, canary, kept="")
+        assert await shell.read(path) == canary
+        await shell.send(("cat", path), shell, ("tee", "copy"))
+        assert (folder / "copy").read_bytes() == canary
+        session = RemoteSession(host, "node1", shell.environment)
+        try:
+            assert canary in await session.ask(request((Query("R", path),)), Deadline.after(120))
+        finally:
+            await session.close()
+
+    with sshd.host(tmp_path / "host", operator=True, sudo_password=asks) as server:
+        with (tmp_path / "host/sudoers").open("a") as sudoers:
+            sudoers.write(f"Defaults log_input, log_output, !compress_io, iolog_dir={records}, logfile={records}.log\n")
+        host = SshHost("127.0.0.1", server.user, server.port, sudo=True)
+        asyncio.run(use(NodeShell("node1", NodeDirectory(folder, host=host), server.environment, ""), host))
+
+    logs = [tmp_path / "records.log", *(file for file in records.rglob("*") if file.is_file())]
+    recorded = b"".join(file.read_bytes() for file in logs)
+    assert b"symphony.config" in recorded
+    assert canary not in recorded
+    assert sshd.PASSWORD.encode() not in recorded
+    # an answer is compressed, and would hide the canary
+    assert not any(file.stat().st_size for file in records.rglob("stdout"))
 
 
 def test_a_tunnel_stays_open(login_shell, tmp_path):
