@@ -54,10 +54,10 @@ def data_wrong_owner(cluster: Cluster) -> Iterator[Finding | Gap]:
     working with the files that it has open. It fails when it needs another one, and at its next start.
 
     How it is seen: an entry of the store or of the resolver directory belongs to another user, and only its owner may
-    write it. The user of the server is that of its systemd unit, else that of its process. The doctor examines the
-    first 10,000 entries, from the top. It does not examine a server that runs as root. Of containers, it examines
-    pods whose user still owns a part of the data, and those with a directory on this machine whose user alone can read
-    symphony.config.
+    write it. Or only another user may read nats.config or symphony.config. The user of the server is that of its
+    systemd unit, else that of its process. The doctor examines the first 10,000 entries, from the top. It does not
+    examine a server that runs as root. Of containers, it examines pods whose user still owns a part of the data, and
+    those with a directory on this machine whose user alone can read symphony.config.
 
     What else it could be: the unit changes the owner before each start.
 

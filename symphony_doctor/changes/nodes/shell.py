@@ -258,7 +258,8 @@ class NodeShell(Struct, frozen=True):
     async def read_tree(self, directory: str, pattern: str = "*", *, as_service: bool = True) -> dict[str, bytes]:
         """Return the files below a directory whose names match a pattern, by their relative paths."""
         find = ("sh", "-c", 'find . -name lost+found -prune -o -name "$0" -type f -exec tar -cf - {} +', pattern)
-        script, arguments = (scripts.script("as_service") if as_service else _IN_DIRECTORY), (directory, *find)
+        script = scripts.script("as_service") if as_service else _IN_DIRECTORY
+        arguments = (directory, *find)
         with contextlib.suppress(NodeFailed):
             # try twice, because tar fails if a running server writes a file at that moment
             return await self.read_archives(script, *arguments, what=f"read {directory}")

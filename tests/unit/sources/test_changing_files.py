@@ -32,12 +32,12 @@ class Racing(LocalFiles):
         self._first = {name.replace("_", "."): list(contents) for name, contents in first.items()}
         self.reads: dict[str, int] = defaultdict(int)
 
-    def read_file(self, path: Path | str, limit: int, where: str | None = None) -> Evidence[bytes]:
+    def read_file(self, path: Path | str, limit: int) -> Evidence[bytes]:
         name = Path(path).name
         self.reads[name] += 1
         left = self._first.get("jwt" if name.endswith(".jwt") else name)
         if not left:
-            return read_file(path, limit, where)
+            return read_file(path, limit)
         data = left.pop(0)
         where = str(path)
         return Missing(EvidenceState.ABSENT, f"{where} does not exist", where) if data is None else Seen(data, where)

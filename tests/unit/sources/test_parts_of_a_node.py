@@ -50,9 +50,9 @@ class Silent(LocalFiles):
         self.ends = ends
         self.responds = threading.Event()
 
-    def read_file(self, path: Path | str, limit: int, where: str | None = None) -> Evidence[bytes]:
+    def read_file(self, path: Path | str, limit: int) -> Evidence[bytes]:
         self.request(str(path))
-        return files.read_file(path, limit, where)
+        return files.read_file(path, limit)
 
     def read_files(self, folder: Path | str, names: Sequence[str], limit: int) -> Iterator[Evidence[bytes]]:
         return (self.read_file(f"{folder}/{name}", limit) for name in names)
@@ -259,10 +259,10 @@ def test_a_file_that_comes_late_counts_as_well(cluster: Path, keys: list[str]) -
 
 def test_a_jwt_that_may_not_be_read_is_neither_broken_nor_right(cluster: Path, keys: list[str]) -> None:
     class Refusing(Silent):
-        def read_file(self, path: Path | str, limit: int, where: str | None = None) -> Evidence[bytes]:
+        def read_file(self, path: Path | str, limit: int) -> Evidence[bytes]:
             if str(path).endswith(f"{keys[3]}.jwt"):
                 return Missing(EvidenceState.DENIED, "permission denied", str(path))
-            return super().read_file(path, limit, where)
+            return super().read_file(path, limit)
 
     seen = assembled(cluster, node2=Refusing())
     outcome = judge("AC003", seen)
