@@ -92,15 +92,15 @@ def remote_input(host: SshHost, script: str) -> bytes:
     if not host.sudo:
         return script_lines(script)
     sudo = "sudo -n --"
-    sudo_input = script_lines(f"{_USE_STREAMS_OF_CALLER}{script}").decode()
+    sudo_input = script_lines(f"{_USE_STREAMS_OF_CALLER}{script}")
     if host.url in _hosts.passwords:
         sudo = _SUDO_FROM_INPUT
-        sudo_input = f"{_hosts.passwords[host.url]}\n{' ' * _READ_AHEAD_BYTES}\n{sudo_input}"
-    # Root needs no sudo, which its host may lack. printf is built into the shell, so it has no command line
-    return script_lines(
-        f'set -- {_READ_SCRIPT_COMMAND} $$ "$@"; [ "$(id -u)" = 0 ] || set -- {sudo} "$@"; '
-        f'printf %s {shlex.quote(sudo_input)} | "$@"; exit'
-    )
+        sudo_input = os.fsencode(f"{_hosts.passwords[host.url]}\n{' ' * _READ_AHEAD_BYTES}\n") + sudo_input
+    # Only `read` leaves the rest of the input alone. printf is built into the shell, so it has no command line
+    pass_on = 'IFS= read -r line && printf "%s\\n" "$line" && ' * sudo_input.count(b"\n")
+    # root needs no sudo, which its host may lack
+    start = f'set -- {_READ_SCRIPT_COMMAND} $$ "$@"; [ "$(id -u)" = 0 ] || set -- {sudo} "$@"'
+    return script_lines(f'{start}; {{ {pass_on}:; }} | "$@"; exit') + sudo_input
 
 
 def note_success(host: RemoteHost) -> None:
