@@ -40,6 +40,7 @@ from symphony_doctor.internal_api import (
     is_unusable,
     items_of,
     lost_with,
+    meta_logs,
     rebuild,
     refused_system_account,
     runs_without_server,
@@ -48,6 +49,7 @@ from symphony_doctor.internal_api import (
 
 from ..common.failure_causes import start_obstacle, unwritable_store
 from ..common.pods import has_no_pod
+from ..common.unread import find_out
 from ..common.wording import listing, verb
 from .charts import open_files_of_pod
 from .commands import CHECK_CONFIGURATION, START, WAIT_UP, edit_file, read_log, restart, together
@@ -196,6 +198,8 @@ def _revive(cluster: Cluster, hung: list[Node]) -> Remedy:
     has_quorum = sum(node.is_up for node in cluster.nodes) >= cluster.majority
     if has_quorum and not lost_with(cluster, Operation.RESTART, names):
         return restart(names, "it accepts connections but does not respond")
+    if has_quorum and not meta_logs(cluster) and all(node.directory is None for node in hung):
+        return find_out(cluster, names, "whether a restart loses data in memory")
     title = f"Resume Symphony on {listing(names, len(names))} with `fix`, because a restart can lose data in memory"
     return Remedy(title, (Resume(tuple(names)),))
 

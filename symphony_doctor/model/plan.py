@@ -53,7 +53,7 @@ class PlannedRestart(Struct, frozen=True):
     """the data in the memory of a server that hangs; the user confirms its loss once a resumption has failed"""
     operation: Operation = Operation.RESTART
     consequences: tuple[str, ...] = ()
-    """the effects of the rollout that Kubernetes continues once the node is back"""
+    """the edits that the node loads, and the rollout that Kubernetes continues once the node is back"""
     empty_voters: tuple[str, ...] = ()
     """the running servers that are suspended during the elections after this server is resumed"""
 

@@ -29,6 +29,7 @@ from symphony_doctor.safety.lost_machines import running_nodes_without_routes
 from symphony_doctor.safety.only_copies import PlacedConsumer
 from symphony_doctor.safety.prediction import Danger, PredictedLoss, Prediction
 from symphony_doctor.safety.refusal import describe_risk
+from symphony_doctor.safety.rejoining import expired_peers
 from symphony_doctor.safety.rollouts import rollout_refusal
 from symphony_doctor.safety.separation import runs_without_jetstream, separated_nodes
 from symphony_doctor.safety.stopping import StopEffects, StoppedStream, shared_stores, stopping
@@ -327,6 +328,22 @@ class Gate:
                 yield GateRefusal(RefusalKind.NEXT_START, describe_risk(risk), danger=risk.danger)
             else:
                 yield GateRefusal(RefusalKind.UNKNOWN, describe_risk(risk))
+
+    def refusal_of_other_starts(self, name: str, planned: Iterable[str]) -> str:
+        """Return why a serving node must not stop: another ``planned`` restart would be refused; empty if none would.
+
+        A change that reaches only some nodes can separate them. A node that serves nothing has nothing to lose by that.
+        """
+        if not self.serves((name,)):
+            return ""
+        for other in map(self.cluster.node, planned):
+            # expired peers are no lasting reason, because their restarts end it
+            if other is None or other.name == name or not other.is_up or expired_peers(self.cluster, other):
+                continue
+            for refusal in self.gate_refusals((other.name,)):
+                if refusal.ground in {RefusalKind.CONFIGURATION, RefusalKind.CERTIFICATE, RefusalKind.EDIT}:
+                    return f"{other.name} must restart too, but {refusal.clause}"
+        return ""
 
     def absolute_refusal(self, node: Node) -> GateRefusal | None:
         """Return a refusal to start a node on the store of another node; ``None`` if it has its own store.

@@ -39,6 +39,8 @@ class LostContent(StrEnum):
     """those messages of a mirror that its origin does not have"""
     CONSUMER = "consumer"
     """the position of a durable consumer: it delivers acknowledged messages again"""
+    UNSEEN = "unseen"
+    """whatever is in the memory of a server that hangs, if no meta log shows what that is"""
 
 
 class OnlyCopy(Struct, frozen=True, order=True):
@@ -64,6 +66,7 @@ class OnlyCopy(Struct, frozen=True, order=True):
             LostContent.MEMORY_STREAM: f"the messages of memory stream {self.name}",
             LostContent.MIRROR: f"the messages of mirror {self.name} that its origin no longer has",
             LostContent.CONSUMER: f"the position of consumer {self.name}",
+            LostContent.UNSEEN: "any data that is only in the memory of a hung server, which the doctor cannot see",
         }[self.content]
         return f"{description} (unless a running replica keeps them)" if self.may_survive else description
 
@@ -224,6 +227,9 @@ class DataPlacement:
                 for copy in _lost_assignment(assignment):
                     yield replace(copy, may_survive=bool(running_peers))
         yield from self._positions_only_in_hung_memory(hung_peers)
+        if not meta_logs(self._cluster):
+            # a running server does not report the streams of which it has no replica
+            yield OnlyCopy(LostContent.UNSEEN, "", "")
 
     def _positions_only_in_hung_memory(self, hung_peers: frozenset[str]) -> Iterator[OnlyCopy]:
         """Yield the position of each consumer in memory that is on a hung peer, and whose peers are all down."""

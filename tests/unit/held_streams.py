@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.model.cluster import ONE_SAMPLE, Cluster, HeldStream
 from symphony_doctor.model.evidence import Missing, Reason, Seen
-from symphony_doctor.model.jetstream import StreamState
+from symphony_doctor.model.jetstream import MetaStore, StreamState
 from symphony_doctor.testing import changed, healthy
 from symphony_doctor.testing.parts import NOW, USER, stream_state
 
@@ -55,3 +55,10 @@ def after(first: Cluster, second: Cluster) -> Cluster:
 
 def cache(last: int, **own: int) -> Cluster:
     return holding(healthy(), stream("CACHE", NODES, 1, last, storage="memory"), own)
+
+
+def with_meta_log(cluster: Cluster, name: str) -> Cluster:
+    """Return a cluster in which the meta log of a node was read, and has no stream that the servers do not report."""
+    meta = MetaStore(cluster.nodes[0].system_account.get(), cluster.size, (), 1, ())
+    store = replace(healthy().node(name).store.get(), meta=Seen(meta, "meta log"))
+    return changed(cluster, name, store=Seen(store, "store"))

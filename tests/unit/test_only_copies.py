@@ -11,11 +11,12 @@ from symphony_doctor.diagnosis.engine.gating import Gating
 from symphony_doctor.legacy.commands import with_procedure
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import Command, Operation
-from symphony_doctor.model.evidence import Missing, Reason, Seen
+from symphony_doctor.model.evidence import NOT_ASKED, Missing, Reason, Seen
 from symphony_doctor.model.finding import Remedy, Risk
 from symphony_doctor.model.jetstream import Consumer, StreamState
+from symphony_doctor.model.server import Running
 from symphony_doctor.output.reports.stopping import stopping_document, stopping_lines
-from symphony_doctor.safety.gate import Gate
+from symphony_doctor.safety.gate import Gate, RefusalKind
 from symphony_doctor.safety.only_copies import DataPlacement, OnlyCopy, lost_with
 from symphony_doctor.safety.prediction import PossibleLoss
 from symphony_doctor.safety.stopping import stopping
@@ -229,3 +230,11 @@ def test_the_removal_of_a_peer_can_elect_an_empty_replica_in_memory(leader, on_n
 
     assert ("TASKS" in lost(cluster, Operation.REMOVE, "gone")) == is_at_risk
     assert ("TASKS could then elect" in str(remove_peer.plan({"peer": "gone"}, cluster))) == is_at_risk
+
+
+def test_the_memory_of_a_hung_server_counts_as_lost_if_no_meta_log_shows_it() -> None:
+    hung = Seen(Running(up=False, how="a test", hangs=True), "")
+    cluster = changed(healthy(), "node2", running=hung, jetstream=NOT_ASKED)
+    (refusal,) = Gate(cluster).gate_refusals(("node2",))
+    assert refusal.ground is RefusalKind.MEMORY
+    assert "which the doctor cannot see" in refusal.sentence

@@ -32,6 +32,7 @@ from symphony_doctor.safety.empty_start import absent_interest_streams, at_risk_
 from symphony_doctor.safety.empty_voters import empty_voters
 from symphony_doctor.safety.gate import AcceptedRisks, Gate, GateRefusal, RefusalKind
 from symphony_doctor.safety.lost_machines import is_host_unreachable
+from symphony_doctor.safety.pending_edits import describe_pending_edits
 from symphony_doctor.safety.rollouts import rollout_after_start
 from symphony_doctor.safety.scaled_down import dropped_pods
 from symphony_doctor.safety.system_account_restart import incomplete_replicas
@@ -465,6 +466,7 @@ class Planner:
         # the step that rebuilds a node also starts it
         names.difference_update(planned.step.rebuilds for planned in steps)
 
+        with_present_files = sorted(names.intersection(operation_by_node) - nodes_with_new_files(steps))
         restarts = []
         # Once a step or an earlier restart has stopped or started a node, the present snapshot is out of date. Some of
         # the safety gate's refusals are then waived, because it judges each restart again when that is due.
@@ -473,6 +475,9 @@ class Planner:
             waived = _waived_grounds(has_new_files=name in edited_nodes, follows_other_node=follows_other_node)
             operation = effective_operation(self.cluster, name, operation_by_node.get(name, Operation.RESTART))
             restart = self.restart(name, operation, permits, waived)
+            # the nodes with new files are judged once these are written, which is also before the first stop
+            if restart.is_possible and (reason := self._gate.refusal_of_other_starts(name, with_present_files)):
+                restart = PlannedRestart(name, restart.command, refusal=reason)
             if restart.is_possible:
                 follows_other_node = True
             findings = tuple(findings_by_node.get(name, ()))
@@ -534,6 +539,8 @@ class Planner:
         if not command:
             return PlannedRestart(name, command)
         voters = empty_voters(self._gate.cluster) if terms.lost_unless_resumed else []
+        node = self.cluster.node(name)
+        edits = describe_pending_edits(self.cluster, node) if node is not None else ""
         return PlannedRestart(
             name,
             command,
@@ -541,8 +548,7 @@ class Planner:
             permits=frozenset(terms.permits),
             losses=terms.lost_positions,
             losses_unless_resumed=terms.lost_unless_resumed,
-            # the effects of a stalled Kubernetes rollout, which continues once this node is back
-            consequences=rollout_after_start(self._gate.cluster, name),
+            consequences=(*filter(None, (edits,)), *rollout_after_start(self._gate.cluster, name)),
             empty_voters=tuple(voters),
         )
 

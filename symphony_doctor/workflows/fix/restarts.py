@@ -169,6 +169,8 @@ class Restarts:
         codes and finding IDs that cause no restart.
         """
         self.restarted: set[str] = set()
+        self.planned: tuple[str, ...] = ()
+        """the nodes that this round has to start or restart"""
         self.confirmed = confirmed
         self._session = session
         self._failed_restarts = failed_restarts
@@ -193,6 +195,7 @@ class Restarts:
             raise RestartFailed(warning)
         _report_manual_restarts(session, [name for name in due_nodes if name not in session.shells])
         pending = self._controlled_and_confirmed(due_nodes)
+        self.planned = tuple(pending)
         if hung := _worth_resuming(session.cluster, pending):
             yield ResumeServers(hung, self)
         while operations := self._still_due(outcomes, pending):
@@ -317,6 +320,9 @@ class RestartForRepair(ChangeStep):
             if stopped_peers := peers_to_start_first(session.cluster, node_of(session.cluster, name)):
                 return self.result(StepVerdict.LEFT_OUT, f"it has no data, and could outvote {listing(stopped_peers)}")
             await self._wait_for_elections(session)
+        outstanding = [other for other in self._restarts.planned if other not in self._restarts.restarted]
+        if reason := Gate(session.cluster).refusal_of_other_starts(name, outstanding):
+            return self.result(StepVerdict.LEFT_OUT, reason)
         accepted_risks = _accepted_risks(session, name, self._operation, self._restarts.confirmed)
         if accepted_risks is None:
             return self.result(StepVerdict.LEFT_OUT)

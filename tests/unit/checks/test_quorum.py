@@ -16,6 +16,7 @@ from symphony_doctor.model.raft import peer_id
 from symphony_doctor.model.server import Running
 from symphony_doctor.testing import SYSTEM, USER, changed, healthy, judge
 from symphony_doctor.workflows.fix.restarts import restarts_of
+from tests.unit.held_streams import with_meta_log
 
 from .judging import jetstream_of, only, silent, skipped, with_log
 
@@ -217,7 +218,9 @@ def test_servers_that_the_quorum_needs_are_resumed_before_any_restart():
 
 
 def test_a_server_that_hangs_is_restarted_if_that_loses_nothing():
-    assert only("QU002", hanging("node2")).remedies[0].title.startswith("Restart Symphony on node2")
+    cluster = hanging("node2")
+    assert only("QU002", with_meta_log(cluster, "node2")).remedies[0].title.startswith("Restart Symphony on node2")
+    assert not restarts_of(only("QU002", changed(cluster, "node2", directory=None)).remedies[0].procedure)
 
 
 def test_a_single_instance_that_is_down_has_no_quorum_to_rescue() -> None:

@@ -23,6 +23,7 @@ from symphony_doctor.api import (
 from symphony_doctor.formats.logs.digest import LogDigest
 from symphony_doctor.formats.logs.lines import LogClock
 from symphony_doctor.testing import changed, healthy
+from tests.unit.held_streams import with_meta_log
 
 from .judging import causes, only, silent
 
@@ -147,7 +148,7 @@ def test_another_process_on_the_port_is_no_server_that_hangs() -> None:
     assert finding.remedies[0].title.startswith("Stop the process")
     assert "port 4222 on node2" in finding.remedies[0].title
     started = changed(down(taken + "[8] 2026/12/17 11:00:00.5 [INF] Starting nats-server\n"), "node2", running=hangs)
-    assert only("QU002", started).remedies[0].title.startswith("Restart Symphony on node2")
+    assert only("QU002", with_meta_log(started, "node2")).remedies[0].title.startswith("Restart Symphony on node2")
 
 
 def test_a_port_that_is_free_again_is_no_reason() -> None:

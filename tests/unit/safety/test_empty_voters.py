@@ -19,14 +19,14 @@ from symphony_doctor.safety.empty_voters import contested_data, empty_voters
 from symphony_doctor.safety.only_copies import lost_with
 from symphony_doctor.sources.request import NodeDirectory
 from symphony_doctor.testing import changed, healthy
-from tests.unit.held_streams import NODES, cache, holding, stream
+from tests.unit.held_streams import NODES, cache, holding, stream, with_meta_log
 
 
 def with_absent(cluster: Cluster, *names: str, hangs: bool = True) -> Cluster:
     for name in names:
         running = Seen(replace(cluster.node(name).running.get(), up=False, hangs=hangs), "INFO")
         cluster = changed(cluster, name, running=running, jetstream=NOT_ASKED, streams=NOT_ASKED)
-    return cluster
+    return with_meta_log(cluster, names[0])
 
 
 def test_an_empty_replica_beside_a_hung_majority_must_not_vote():

@@ -32,6 +32,7 @@ from symphony_doctor.safety.stopping import stopping
 from symphony_doctor.testing import changed, healthy
 from symphony_doctor.testing.parts import NOW, USER, stream_state
 from tests.support.sessions import refusal
+from tests.unit.held_streams import with_meta_log
 
 from .. import forbidding  # noqa: TID252
 
@@ -180,7 +181,7 @@ def with_absent_servers(names: tuple[str, ...], *, hangs: bool, storage: str = "
     running = Seen(replace(node.running.get(), up=False, hangs=hangs), "")
     for name in names:
         cluster = changed(cluster, name, running=running, jetstream=NOT_ASKED, streams=NOT_ASKED)
-    return cluster
+    return with_meta_log(cluster, names[0])
 
 
 def test_the_restart_of_a_majority_that_hangs_names_the_streams_in_memory() -> None:

@@ -134,3 +134,9 @@ def test_no_restart_while_jetstream_is_off_everywhere_and_the_stores_are_unread(
         (remedy,) = finding.remedies
         assert "whether a start deletes" in remedy.title
     assert (RefusalKind.CONFIGURATION, "CF002") not in refusals(without_jetstream())
+
+
+def test_no_serving_node_stops_if_another_start_of_the_plan_is_refused():
+    gate = Gate(with_start_faults(with_edited_limit(STORED - 1)))
+    assert gate.refusal_of_other_starts("node1", NODES).startswith("node2 must restart too")
+    assert gate.refusal_of_other_starts("node1", ("node1", "node3")) == ""
