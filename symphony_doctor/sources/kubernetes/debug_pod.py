@@ -124,13 +124,13 @@ class VolumeFiles(RemoteFiles):
         """Return false only for a path that is known to be absent."""
         return self._status_of(path) is _ELSEWHERE or super().exists(path)
 
-    def _status(self, verb: str, key: str) -> PathStatus | None:
+    def _status(self, verb: str, key: str, *, as_service: bool = False) -> PathStatus | None:
         """Return the status of the path ``key``, or ``None`` if it was not fetched yet.
 
         The debug pod shows the node's files only in the shared volumes, and in the directories above a mount. Any other
         path gets the status ``_ELSEWHERE``.
         """
-        status = super()._status(verb, key)
+        status = super()._status(verb, key, as_service=as_service)
         if status is None:
             return None
         # a link can lead out of its volume
