@@ -36,6 +36,7 @@ from symphony_doctor.model.words import first_few, plural
 from symphony_doctor.remedies.containers import pod_of
 from symphony_doctor.safety.gate import AcceptedRisks, Gate
 from symphony_doctor.safety.recovery import StreamName, is_reporting, lagging_streams_of, losses, still_runs
+from symphony_doctor.safety.separation import runs_without_jetstream
 from symphony_doctor.safety.system_account_restart import is_cut_off, reports_no_streams
 
 RECOVERY_SECONDS: Final = 180.0
@@ -199,8 +200,9 @@ class Restarter:
 
         With ``is_up_enough``, other nodes may still have to start. The comparison is then left to the last of them.
         """
-        is_other_node_down = any(node.is_down and node.name != name for node in self.cluster.nodes)
-        if not (is_up_enough and is_other_node_down):
+        others = (node for node in self.cluster.nodes if node.name != name)
+        is_other_node_absent = any(node.is_down or runs_without_jetstream(node) for node in others)
+        if not (is_up_enough and is_other_node_absent):
             await self._require_no_deleted_data()
 
     async def _diagnose_after_start(self, name: str, *, is_repair: bool) -> Diagnosis:

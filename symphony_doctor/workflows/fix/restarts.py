@@ -32,6 +32,7 @@ from symphony_doctor.safety.empty_voters import contested_data
 from symphony_doctor.safety.gate import AcceptedRisks, Gate
 from symphony_doctor.safety.lost_machines import has_lost_store, peers_to_start_first
 from symphony_doctor.safety.only_copies import OnlyCopy, lost_with
+from symphony_doctor.safety.separation import runs_without_jetstream
 
 _WRONG_TEMPLATE: Final = "K8011"
 """Only a person can correct the template of a StatefulSet, and no start helps before that."""
@@ -329,6 +330,8 @@ class RestartForRepair(ChangeStep):
 
         restarter = Restarter(change, accepted_risks)
         was_down = _revives(session.cluster, name, self._operation)
+        # a server without JetStream is as absent as one that is down, and alone it cannot elect a leader
+        awaits_peers = runs_without_jetstream(node_of(session.cluster, name)) and not Gate(session.cluster).has_quorum
         try:
             before = await restarter.control(session.shells[name], self._operation)
         except GateRefused as refusal:
@@ -340,7 +343,7 @@ class RestartForRepair(ChangeStep):
         self._restarts.restarted.add(name)
         # for a node that was down, wait only until it is up: it reveals findings about the other stopped nodes, which
         # must not prevent their start
-        await restarter.recover(name, before, is_up_enough=was_down, is_repair=True)
+        await restarter.recover(name, before, is_up_enough=was_down or awaits_peers, is_repair=True)
         return None
 
     async def _wait_for_elections(self, session: ChangeSession) -> None:
