@@ -113,3 +113,31 @@ def test_a_blank_node_drops_no_message_of_interest_streams(tmp_path: Path, versi
 
     server = server_of(version)
     asyncio.run(scenario())
+
+
+@variants.drawn_server
+def test_a_node_without_its_raft_logs_repeats_no_purge(tmp_path: Path, version: str, *, encrypted: bool) -> None:
+    """No refill is selected. The doctor is killed between the move of the messages and the start."""
+
+    async def scenario() -> None:
+        async with site.running(
+            tmp_path / "lab", nodes=3, single=site.AS_JOINED, server=server, encrypted=encrypted
+        ) as one:
+            async with clients.busy(one):
+                await clients.until_acknowledged(one)
+                await one.lab.stop_node("node3")
+                (logs,) = (one.root / "node3").glob("storage/jetstream/*/_js_")
+                shutil.rmtree(logs)
+                await sample_data.wait_settled(one.lab, ["node1", "node2"])
+                repairing.expect_missed_acknowledgements(one)
+                # an encrypted log can hide a purge, and the interest stream is not copied again
+                confirmation = ("--yes-destructive", "node3") if encrypted else ()
+                command = [*repairing.fix_with_one_kill(one, "QU", "start", "node3"), *confirmation]
+                await repairing.run_until_killed(command)
+                done = await commands.run(command)
+            assert done.status == 0, done.output
+            assert list((one.root / "node3").glob("storage/without-raft-log.before-*/*/streams/*/msgs"))
+            assert await audit.after_change(one) == []
+
+    server = server_of(version)
+    asyncio.run(scenario())
