@@ -8,6 +8,8 @@ from symphony_doctor.changes.session.repair_options import RepairOptions
 from symphony_doctor.changes.session.system_access import lacks_system_account, plan_key
 from symphony_doctor.model.action import Refusal
 from symphony_doctor.model.command import Operation
+from symphony_doctor.model.evidence import Seen
+from symphony_doctor.model.stored_copy import Affected, StoredCopies, StoredCopy
 from symphony_doctor.safety.gate import Gate
 from symphony_doctor.safety.system_account_restart import refusal_of_key_restart
 from symphony_doctor.testing import changed
@@ -40,6 +42,14 @@ def test_without_consent_to_the_pause_the_refusal_has_the_command_that_removes_t
     reason = planned("ghost-peer").reason
     assert reason.endswith("fix --select JS007 --restart --allow-pause --system-key --ssh")
     assert "Repair that first" not in reason
+
+
+def test_no_other_node_restarts_while_a_store_lacks_messages():
+    def shorten(cluster):
+        counted = (StoredCopy("A", "ORDERS", compared=2, affected=Affected(count=100)),)
+        return changed(cluster, "node3", stored_copies=Seen(StoredCopies((), counted=counted), "store"))
+
+    assert "node3 may lack messages of ORDERS" in planned("r1-bucket", change=shorten).reason
 
 
 def with_memory_stream(*holders, mirror=None):

@@ -399,8 +399,8 @@ def _restart_lines(gate: Gate, node: Node, shell: NodeShell) -> Iterator[str]:
     paused.extend(f"{consumer.stream.name} > {consumer.name}" for consumer in impact.stopped_consumers)
     if paused:
         yield f"Unavailable during the restart: {first_few(paused, 5)}."
-    if impact.unknown:
-        yield "Without the system account, it is unknown whether all replicas on the other nodes are in sync."
+    if impact.unknown and not all(isinstance(other.stored_copies, Seen) for other in gate.cluster.nodes):
+        yield "Without the files of all nodes, it is unknown whether their replicas are in sync."
 
 
 @asynccontextmanager
