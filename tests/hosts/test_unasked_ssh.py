@@ -146,7 +146,7 @@ def test_a_login_that_cannot_read_the_files_of_the_node_is_no_access_problem(lab
         done = at_terminal(operator)
     assert (done.status, "ACCESS" in done.out) == (0, False), done.out
     assert ("Continuing without the files of node2" if open_files else FAILING) in done.out
-    assert "No problem found as seen from node1" in done.out
+    assert "Healthy as seen from node1" in done.out
 
 
 @pytest.mark.parametrize(
