@@ -10,6 +10,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections import Counter
 from collections.abc import Collection, Sequence
+from math import inf
 from typing import Final
 
 from msgspec import Struct
@@ -28,6 +29,14 @@ STORED_WITHIN: Final = 300.0
 NO_INDEX: Final = BlockIndex(0, 0, (), 0, b"")
 
 
+class ReplicaTimes(Struct, frozen=True):
+    """When a replica was read, its server started, and its index was written: Unix seconds, infinite if unknown."""
+
+    now: float
+    started_at: float = inf
+    indexed_at: float = inf
+
+
 class HeldMessages(Struct, frozen=True):
     """The messages of a replica. ``last`` is its last sequence, and ``last_at`` the time of its newest record."""
 
@@ -44,8 +53,15 @@ class HeldMessages(Struct, frozen=True):
     may_be_trimmed: bool
     old_until: int
     """the messages up to this sequence are older than ``STORED_WITHIN``"""
+    removed_lately: SequenceSet
+    """the sequences that a client may have deleted or acknowledged within ``STORED_WITHIN``"""
     may_buffer: bool
-    """its last block can be one for which the server has started no flusher, as in ``ReplicaReader``"""
+    """its last block is older than its server, which may therefore write to it only at the periodic sync"""
+    may_buffer_old: bool
+    """that buffer may even have old messages, with which the replica has just caught up"""
+    may_be_purged_until: int
+    """the end of its first block, if it has no index. Early releases of NATS 2.10 and 2.11 record a purge within that
+    block only in the index, and a purge by subject deletes the index"""
 
     def lacks_of(self, other: HeldMessages) -> SequenceSet:
         """Return the messages of another replica that this one has passed without keeping them.
@@ -79,9 +95,14 @@ def unindexed_blocks(config: StreamConfig, index: BlockIndex, files: Sequence[Bl
 
 
 def held_messages(
-    config: StreamConfig, index: BlockIndex, files: Collection[BlockFile], blocks: Sequence[MessageBlock], now: float
+    config: StreamConfig,
+    index: BlockIndex,
+    files: Collection[BlockFile],
+    blocks: Sequence[MessageBlock],
+    times: ReplicaTimes,
 ) -> HeldMessages:
     """Return the messages of a replica with the block ``files``, of which ``blocks`` were read, in their order."""
+    now = times.now
     rules = RemovalRules.of(config)
     numbers = {file.number for file in files}
     unread_numbers = numbers - {block.number for block in blocks}
@@ -105,8 +126,17 @@ def held_messages(
         replaced += last - since - len(records.after(since))
     certain = possible - SequenceSet.union(doubtful)
 
-    times = [(block.last, block.last_at) for block in index.blocks]
-    times += (_last_before(block, now - STORED_WITHIN) for block in blocks if block.sequences)
+    removed_lately = SequenceSet.between(1, last) if retention.removes_acknowledged(config) else tombstones
+    if times.indexed_at < now - STORED_WITHIN:
+        removed_lately = (removed_lately & indexed) | removed_lately.after(index.last)
+    # From NATS 2.12 on, a server whose first write to a block after its start is a tombstone or a skipped sequence
+    # starts no flusher for that block (enableForWriting in filestore.go).
+    open_block = blocks[-1] if blocks else None
+    may_buffer = not (open_block and open_block.sequences and open_block.time(0) > times.started_at)
+    is_buffering_likely = times.started_at > now - STORED_WITHIN or bool(open_block and open_block.deleted)
+
+    ends = [(block.last, block.last_at) for block in index.blocks]
+    ends += (_last_before(block, now - STORED_WITHIN) for block in blocks if block.sequences)
     return HeldMessages(
         possible=possible,
         certain=certain.after(_last_with_lost_tombstones(index, numbers, blocks)),
@@ -116,8 +146,11 @@ def held_messages(
         indexed_last=index.last,
         replaced=replaced,
         may_be_trimmed=_may_be_at_limit(config, last - possible.first + 1, files),
-        old_until=max((sequence for sequence, stored_at in times if stored_at < now - STORED_WITHIN), default=0),
-        may_buffer=bool(blocks and blocks[-1].deleted),
+        old_until=max((sequence for sequence, stored_at in ends if stored_at < now - STORED_WITHIN), default=0),
+        removed_lately=removed_lately,
+        may_buffer=may_buffer,
+        may_buffer_old=may_buffer and is_buffering_likely,
+        may_be_purged_until=max(blocks[0].sequences, default=0) if blocks and index is NO_INDEX else 0,
     )
 
 

@@ -11,7 +11,9 @@ from asyncio import gather, sleep
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from functools import partial, reduce
 from itertools import combinations, permutations
+from math import inf
 from operator import and_
+from pathlib import Path
 from typing import Final, TypeAlias, TypeVar
 
 from msgspec import Struct
@@ -30,6 +32,7 @@ from symphony_doctor.sources.content.held_messages import (
     NO_INDEX,
     STORED_WITHIN,
     HeldMessages,
+    ReplicaTimes,
     held_messages,
     is_compressed,
     unindexed_blocks,
@@ -77,6 +80,7 @@ class _Store(Struct, frozen=True):
     files: FileSystem
     blocks: BlockFiles
     configs: Mapping[_Key, StreamConfig]
+    started_at: float
 
 
 class _Metadata(Struct, frozen=True):
@@ -104,7 +108,8 @@ async def with_compared_replicas(
         if runs and isinstance(node.store, Seen):
             directory = directories[node.directory]
             blocks = block_files_of(directory, hosts, effort, request.seconds, digest_limit=0)
-            stores[node.directory] = _Store(node.store.value.path, hosts.files(directory), blocks, _configs_on(node))
+            files = hosts.files(directory)
+            stores[node.directory] = _Store(node.store.value.path, files, blocks, _configs_on(node), _start_of(node))
     comparison = StoreComparison(stores, request.seconds)
     try:
         await request.control.do("stores", "comparing replicas", 0.0, comparison.run, lambda _: None)
@@ -119,6 +124,13 @@ def _configs_on(node: NodeFiles) -> dict[_Key, StreamConfig]:
         if directory.config is not None and directory.config.num_replicas > 1:
             configs[directory.account, directory.name] = directory.config
     return configs
+
+
+def _start_of(node: NodeFiles) -> float:
+    """Return when the server of a node has started, by its process or else its log; infinite if that is unknown."""
+    if isinstance(node.instance, Seen) and node.instance.value.started_at:
+        return node.instance.value.started_at
+    return max((log.started_at for log in items_of(node.log) if log.started_at), default=inf)
 
 
 def _with_results(node: NodeFiles, results: Iterable[StoredCopy]) -> NodeFiles:
@@ -308,7 +320,8 @@ def _messages_in(
             present.remove(file)
         else:
             return None
-    return held_messages(config, index, present, blocks, time.time())
+    indexed_at = store.files.written_at(Path(store.path, _folder_of(key), "msgs", "index.db")) or inf
+    return held_messages(config, index, present, blocks, ReplicaTimes(time.time(), store.started_at, indexed_at))
 
 
 def _look_alike(replicas: Iterable[_Metadata]) -> bool:
@@ -323,7 +336,7 @@ def _do_indexes_agree(config: StreamConfig, replicas: Iterable[tuple[_Metadata, 
         has_shrunk = any(file.number < index.last_block for file in unindexed_blocks(config, index, replica.files))
         if index is NO_INDEX or has_shrunk:
             return False
-        views.append(held_messages(config, index, replica.files, (), time.time()))
+        views.append(held_messages(config, index, replica.files, (), ReplicaTimes(time.time())))
     return _agree(views, time.time() - STORED_WITHIN)
 
 
@@ -356,7 +369,14 @@ def lacking_messages(first: _Replicas, second: _Replicas) -> dict[str, SequenceS
             # only a replica that has come as far has applied the same removals
             if other.last >= earlier.last:
                 missing = earlier.lacks_of(other) & replica.lacks_of(other)
-                if replica.last == earlier.last and not replica.may_buffer:
+                is_settled &= not missing
+                if other.may_buffer and other.last == first[other_place].last:
+                    # the tombstones of these messages can still be in its buffer
+                    missing -= earlier.removed_lately
+                if 0 < replica.possible.first <= other.may_be_purged_until:
+                    # a purge would also have removed them from this replica's index
+                    missing = missing.after(replica.possible.first) | (missing & replica.indexed)
+                if replica.last == earlier.last and not replica.may_buffer_old:
                     missing |= other.certain.after(replica.last).up_to(other.old_until)
                 by_peer.append(missing)
             is_settled &= replica.last >= first[other_place].certain.last

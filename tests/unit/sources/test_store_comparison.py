@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import shutil
 import time
 from collections.abc import Iterable, Mapping
@@ -24,11 +25,12 @@ from symphony_doctor.sources.node_hosts import NodeHosts
 from symphony_doctor.sources.observation import NodeFiles
 from symphony_doctor.sources.request import Request
 
-from .blocks import ERASED, TOMBSTONE, Record, block, index, messages
+from .blocks import ERASED, LONG_AGO, TOMBSTONE, Record, block, index, messages
 
 NAME = "ORDERS"
 EQUAL = [0, 0, 0]
 NOT_COMPARED = []
+OLD_SERVER = Instance(is_running=True, started_at=LONG_AGO - 60)
 
 Files = Mapping[str, bytes]
 
@@ -64,15 +66,19 @@ def compare(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
             for name, content in files.items():
                 (folder / name).write_bytes(content)
 
-    def run(*replicas: Files, later: Iterable[Files] = (), is_running: bool = True, **settings: str) -> list[int]:
+    def run(
+        *replicas: Files, later: Iterable[Files] = (), server: Instance = OLD_SERVER, age: float = 0, **settings: str
+    ) -> list[int]:
         async def pause(_seconds: float) -> None:
             write(later)
 
         write(replicas)
+        for path in tmp_path.rglob("index.db"):
+            os.utime(path, (time.time() - age,) * 2)
         monkeypatch.setattr(store_comparison, "sleep", pause)
         config = StreamConfig(NAME, "file", 3, None, (), tuple(settings.items()))
         paths = [str(tmp_path / f"node{number}") for number in range(len(replicas))]
-        nodes = [node_with(config, path, is_running=is_running) for path in paths]
+        nodes = [node_with(config, path, server) for path in paths]
         request = Request(tuple(NodeDirectory(name=None, directory=Path(path)) for path in paths), seconds=60)
         counts = []
         for node in asyncio.run(store_comparison.with_compared_replicas(request, nodes, (), NodeHosts({}))):
@@ -82,12 +88,12 @@ def compare(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
     return run
 
 
-def node_with(config: StreamConfig, path: str, *, is_running: bool) -> NodeFiles:
+def node_with(config: StreamConfig, path: str, server: Instance) -> NodeFiles:
     return NodeFiles(
         *(None, path, NOT_ASKED, NOT_ASKED, NOT_ASKED),
         stream_directories=Seen((StreamDirectory("A", NAME, config, None),), path),
         store=Seen(Store(path, ("A",), None), path),
-        instance=Seen(Instance(is_running=is_running), path),
+        instance=Seen(server, path),
         stored_copies=Seen(StoredCopies(()), path),
     )
 
@@ -182,9 +188,36 @@ def test_a_message_can_have_its_own_time_to_live(compare):
 def test_a_difference_that_may_pass_is_neither_a_loss_nor_a_comparison(compare):
     recent = blocks(FIRST, [record._replace(time=time.time() - 60) for record in SECOND])
     assert compare(recent, blocks(FIRST), recent) == NOT_COMPARED
-    buffering = blocks(FIRST + tombstones([1]))
-    ahead = blocks(FIRST + tombstones([1]), SECOND)
-    assert compare(ahead, buffering, ahead) == NOT_COMPARED
+
+
+def test_a_purge_can_be_forgotten_with_the_index(compare):
+    one_block = blocks(FIRST + SECOND)
+    assert compare(one_block, WITHOUT_FIRST, one_block) == NOT_COMPARED
+    assert compare(one_block, indexed(WITHOUT_FIRST, RANGES), one_block) == [0, 5, 0]
+
+
+@pytest.fixture
+def restarted() -> Instance:
+    """Return a server that may have no flusher for the last block of a stream."""
+    return Instance(is_running=True, started_at=time.time() - 60)
+
+
+def test_a_restarted_server_can_buffer_the_messages_that_it_has_missed(compare, restarted):
+    assert compare(WHOLE, blocks(FIRST), WHOLE, server=restarted) == NOT_COMPARED
+
+
+def test_restarted_servers_can_buffer_their_tombstones(compare, restarted):
+    deleted = blocks(FIRST, SECOND + tombstones([3]))
+    assert compare(WHOLE, deleted, WHOLE, server=restarted) == NOT_COMPARED
+    assert compare(WHOLE, WITHOUT_FIRST, WHOLE, server=restarted, retention='"workqueue"') == NOT_COMPARED
+
+
+def test_no_buffer_explains_a_lost_block_or_an_old_removal_or_a_stream_that_grows(compare, restarted):
+    assert compare(WHOLE, WITHOUT_FIRST, WHOLE, server=restarted) == [0, 5, 0]
+    queue = {"server": restarted, "retention": '"workqueue"'}
+    assert compare(WHOLE, indexed(WITHOUT_FIRST, {2: (6, 10)}), WHOLE, age=600, **queue) == [0, 5, 0]
+    grown = blocks(FIRST, SECOND + messages([11]))
+    assert compare(WHOLE, WITHOUT_FIRST, WHOLE, later=(grown, WITHOUT_FIRST, grown), **queue) == [0, 5, 0]
 
 
 def test_messages_of_a_minority_can_be_purged_ones(compare):
@@ -193,7 +226,7 @@ def test_messages_of_a_minority_can_be_purged_ones(compare):
 
 def test_all_replicas_must_be_on_running_servers(compare):
     assert compare(WHOLE, WHOLE) == NOT_COMPARED
-    assert compare(WHOLE, WITHOUT_FIRST, WHOLE, is_running=False) == NOT_COMPARED
+    assert compare(WHOLE, WITHOUT_FIRST, WHOLE, server=Instance(is_running=False)) == NOT_COMPARED
 
 
 def test_one_listing_of_a_host_has_the_streams_of_several_accounts():
