@@ -211,6 +211,8 @@ class Overview(Struct, frozen=True):
     """the nodes that are up, but that a fault keeps out of a cluster which needs them for its quorum"""
     uncompared: tuple[str, ...] = ()
     """the names of the known streams whose replicas could not be compared"""
+    sync_intervals: tuple[str, ...] = ()
+    """the distinct values of ``sync_interval`` in the nats.config files that were read, with its default"""
 
     @property
     def are_replicas_compared(self) -> bool:

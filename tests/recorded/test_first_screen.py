@@ -97,3 +97,8 @@ def test_a_mute_or_a_selection_does_not_make_writes_work():
     assert report.count(Severity.ERROR)
     assert "unable" in write_status(replace(report, findings=(), muted=report.findings))
     assert write_status(replace(report, findings=(), is_narrowed=True)) == ""
+
+
+def test_the_verbose_report_has_the_sync_interval():
+    text = " ".join(to_screen(report_of(HEALTHY), verbosity=1).split())
+    assert "sync_interval is 120s: a power failure can lose acknowledged messages" in text

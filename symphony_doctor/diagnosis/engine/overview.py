@@ -23,6 +23,8 @@ from symphony_doctor.safety.separation import separated_nodes
 
 _IN_MEMORY: Final = Missing.of(Reason.NOT_READ, "a memory stream", "has no files, and no request reads one replica")
 _ELSEWHERE: Final = Missing.of(Reason.NO_DIRECTORY)
+_SYNC_KEYS: Final = (("jetstream", "sync_interval"), ("jetstream", "sync"))
+_DEFAULT_SYNC_INTERVAL: Final = "120s"
 
 
 def overview_of(cluster: Cluster) -> Overview:
@@ -39,7 +41,19 @@ def overview_of(cluster: Cluster) -> Overview:
         may_lack_streams=may_lack_streams(cluster),
         separated=separated_nodes(cluster),
         uncompared=uncompared_streams(cluster),
+        sync_intervals=_sync_intervals(cluster),
     )
+
+
+def _sync_intervals(cluster: Cluster) -> tuple[str, ...]:
+    intervals = set()
+    for node in cluster.nodes:
+        if isinstance(node.nats_config, Seen) and node.nats_config.value.jetstream is not None:
+            values = (
+                setting.shown.lower() for setting in node.nats_config.value.settings if setting.path in _SYNC_KEYS
+            )
+            intervals.add(next(values, _DEFAULT_SYNC_INTERVAL))
+    return tuple(sorted(intervals))
 
 
 def _timeline_of_last_day(cluster: Cluster) -> Timeline | None:

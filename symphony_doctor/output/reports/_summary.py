@@ -483,10 +483,18 @@ def footer(report: Report, *, verbose: bool) -> tuple[Notice, ...]:
         *mute_lines(report),
         *(Notice("Threshold", text) for text in threshold_words(report)),
         *_evidence_notices(report),
+        *(_sync_notices(report) if verbose else ()),
         *(Notice("Unfinished", one_line(command.text), loud=True) for command in report.unfinished),
         *(Notice("Differs", one_line(text), loud=True) for text in report.differences),
         *_coverage_notices(report, verbose=verbose),
     )
+
+
+def _sync_notices(report: Report) -> Iterator[Notice]:
+    """Yield how often the servers sync their stores. That is a choice between speed and safety, and so no finding."""
+    if intervals := report.overview.sync_intervals:
+        risk = "" if intervals == ("always",) else ": a power failure can lose acknowledged messages"
+        yield Notice("Sync", f"by nats.config, sync_interval is {listing(intervals)}{risk}")
 
 
 def _failure_notices(report: Report) -> Iterator[Notice]:
