@@ -60,13 +60,16 @@ async def _working(connection):
         task.cancel()
 
 
-def _with_lost_stream(tmp_path, version, retention, scenario):
+def _with_lost_stream(tmp_path, version, retention, scenario, replicas=0):
     async def run():
         async with Lab.running(tmp_path / "lab", server=server) as lab, lab.client("alice") as connection:
             client = JetStreamClient(connection, 20)
             config = {"name": "JOBS", "subjects": ["jobs.*"], "num_replicas": 3, "retention": retention}
+            # a full interest stream is the hardest to give its replicas
+            config["max_msgs"] = _JOBS
             await client.create_stream(config)
-            await client.create_consumer("JOBS", {"durable_name": "worker", "ack_policy": "explicit"})
+            worker = {"durable_name": "worker", "ack_policy": "explicit", "num_replicas": replicas}
+            await client.create_consumer("JOBS", worker)
             for number in range(_JOBS):
                 await client.deliver(f"jobs.{number}", dict, b"job")
             assert (await commands.run(_command(lab, "save"))).status == 0
@@ -84,11 +87,14 @@ async def _await_jobs(done):
     assert await until(has_all, 60), done
 
 
-@pytest.mark.parametrize(("version", "retention"), [(NEWEST, "workqueue"), (MIDDLE, "limits"), (OLDEST, "workqueue")])
-def test_each_job_is_done_once_when_the_restore_is_killed_at_each_phase(tmp_path, version, retention):
+@pytest.mark.parametrize(
+    ("version", "retention", "replicas"), [(NEWEST, "interest", 3), (MIDDLE, "limits", 2), (OLDEST, "workqueue", 3)]
+)
+def test_each_job_is_done_once_when_the_restore_is_killed_at_each_phase(tmp_path, version, retention, replicas):
     async def scenario(lab, client, _config):
         async with _working(client.nats) as done:
             assert await _kill_at(lab, client, "$JS.API.CONSUMER.NAMES.JOBS") == -signal.SIGKILL
+            assert (await client.for_new_streams().stream("JOBS")).config["num_replicas"] == 1
             if version == OLDEST:
                 # it has no pause
                 await _await_jobs(done)
@@ -110,8 +116,9 @@ def test_each_job_is_done_once_when_the_restore_is_killed_at_each_phase(tmp_path
             await client.deliver("jobs.new", dict, b"job")
             worker = await client.find_consumer("JOBS", "worker")
         assert (worker.ack_floor.stream_seq, worker.config.get("pause_until")) == (_JOBS, None)
+        assert (worker.config["num_replicas"], worker.members) == (replicas, replicas)
 
-    _with_lost_stream(tmp_path, version, retention, scenario)
+    _with_lost_stream(tmp_path, version, retention, scenario, replicas)
 
 
 def test_a_failed_restore_delivers_nothing_and_a_stream_that_a_client_opens_gets_its_consumers(tmp_path):

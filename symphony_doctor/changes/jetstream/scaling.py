@@ -32,6 +32,7 @@ from msgspec import Struct
 from msgspec.structs import asdict
 
 from symphony_doctor.changes.jetstream.client import JetStreamClient, until
+from symphony_doctor.changes.jetstream.closing import restoring
 from symphony_doctor.changes.jetstream.concurrency import first_election
 from symphony_doctor.changes.jetstream.errors import TEMPORARY, Code, RequestFailed, RequestUncertain, ignoring
 from symphony_doctor.changes.jetstream.leadership import move_leader, step_down
@@ -165,7 +166,8 @@ async def _check_and_plan_scaling(
     ``earlier_note`` means that an interrupted scaling is continued, which is not checked for scaling up again.
     """
     adds_replicas = replicas > (first_down_to or info.members)
-    if adds_replicas and earlier_note is None:
+    # a stream that is being restored has no sources, and its consumers acknowledge nothing that would pile up
+    if adds_replicas and earlier_note is None and not restoring(info.config):
         _check_scaling_up(info.name, without_scaling_note(info.config), info)
     await _check_scaling_down(account, info, first_down_to or replicas, may_skip_sourced=may_skip_sourced)
     return _new_mark(info, replicas, earlier_note, adds_replicas=adds_replicas)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Iterator, Mapping
+from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, suppress
 from functools import partial
 from itertools import chain
@@ -33,7 +33,7 @@ from symphony_doctor.formats.logs.messages import STORE_REASONS, fatal_reason
 from symphony_doctor.formats.nats.api_responses import Config, StreamInfo
 from symphony_doctor.formats.nats.archive_start import rewritten_start
 from symphony_doctor.formats.nats.archive_writing import tar_with_settings
-from symphony_doctor.formats.nats.stream_archive import TAR, Archive, name_of
+from symphony_doctor.formats.nats.stream_archive import TAR, Archive, ConsumerEdit, name_of
 from symphony_doctor.sources.backups import reason_of
 
 _CHUNK_BYTES: Final = 128 * 1024
@@ -120,12 +120,12 @@ async def upload(
     advance: Callable[[int], None] = lambda _: None,
     *,
     is_unsized: bool = False,
-    settings: Mapping[str, Config] | None = None,
+    edit: ConsumerEdit | None = None,
 ) -> StreamInfo:
     """Create a stream from an archive, which is read from the file's present position. Return the new stream.
 
     ``advance`` gets the size of each chunk that was sent. With ``is_unsized``, the start of the archive is rewritten
-    so that it declares no size. The consumers that ``settings`` names are created with these further settings.
+    so that it declares no size. Its consumers are created with the settings of ``edit``.
 
     Raises ``RequestFailed``, and ``OSError`` for the file. A chunk has no number, so a lost one ends the upload.
     What a failed upload has left on the servers is removed, unless it is a trial stream, which its owner deletes.
@@ -136,7 +136,7 @@ async def upload(
     # the list of deleted messages can exceed the payload limit, and the server takes the state from the archive
     counters = {key: value for key, value in head.state.items() if isinstance(value, int)}
     with failing_as(f"cannot restore stream {name}"):
-        parts = _parts(archive, head, settings or {}, is_unsized=is_unsized)
+        parts = _parts(archive, head, edit, is_unsized=is_unsized)
         # this request creates the stream, and returns the subject to which the chunks go
         response = await patient_client.change(
             f"$JS.API.STREAM.RESTORE.{name}", _Upload, SnapshotHeader(head.config, counters)
@@ -157,21 +157,19 @@ async def upload(
             raise
 
 
-def _parts(
-    file: BinaryIO, head: SnapshotHeader, settings: Mapping[str, Config], *, is_unsized: bool
-) -> Iterator[bytes]:
+def _parts(file: BinaryIO, head: SnapshotHeader, edit: ConsumerEdit | None, *, is_unsized: bool) -> Iterator[bytes]:
     """Return the bytes to upload. What must be rewritten is read at once. Raises ``RequestFailed`` if it is invalid."""
     position = file.tell()
     is_tar = name_of(file.read(64)) == TAR
     file.seek(position)
     rest = iter(partial(file.read, _CHUNK_BYTES), b"")
     try:
-        if is_tar and settings:
-            parts = tar_with_settings(Archive(file), head.config["name"], settings)
+        if is_tar and edit:
+            parts = tar_with_settings(Archive(file), head.config["name"], edit)
             return chain([next(parts)], parts)
-        if is_tar or not (settings or is_unsized):
+        if is_tar or not (edit or is_unsized):
             return rest
-        start = rewritten_start(file, settings, is_unsized=is_unsized, has_consumers=not is_trial(head.config))
+        start = rewritten_start(file, edit, is_unsized=is_unsized, has_consumers=not is_trial(head.config))
         return chain([start], rest)
     except (ValueError, TypeError, KeyError) as error:
         raise RequestFailed(f"its archive is not valid: {error}") from None

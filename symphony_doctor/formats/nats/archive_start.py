@@ -3,24 +3,21 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
-from typing import Any, BinaryIO, Final
+from typing import BinaryIO, Final
 
 from msgspec.structs import replace
 
 from symphony_doctor.formats.nats.s2 import S2Error, decode_stream, uvarint
-from symphony_doctor.formats.nats.stream_archive import MAGIC, S2_HEAD, ArchiveEntry, chunks_of
+from symphony_doctor.formats.nats.stream_archive import MAGIC, S2_HEAD, ArchiveEntry, ConsumerEdit, chunks_of
 
 _MAX_CHUNK_BYTES: Final = 4 * 1024 * 1024
 _CONTINUATION_BIT: Final = 0x80
 
 
-def rewritten_start(
-    file: BinaryIO, settings: Mapping[str, Mapping[str, Any]], *, is_unsized: bool, has_consumers: bool
-) -> bytes:
+def rewritten_start(file: BinaryIO, edit: ConsumerEdit | None, *, is_unsized: bool, has_consumers: bool) -> bytes:
     """Read the first chunks of an archive, and return a replacement for them. Raises ``ValueError``.
 
-    The caller sends the rest of ``file`` unchanged. Consumers get the further ``settings``, which are given by name.
+    The caller sends the rest of ``file`` unchanged. Consumers get the settings of ``edit``.
     Without ``has_consumers``, the replacement omits the consumers. With ``is_unsized``, the stream's size is 0: a
     server reserves the announced size for a restore, and otherwise counts each message as it stores it.
 
@@ -40,7 +37,8 @@ def rewritten_start(
     entries = [replace(state_entry, data=json.dumps(state).encode())]
     for entry in consumers:
         consumer = json.loads(entry.data)
-        consumer["config"] |= settings.get(entry.name.decode().removeprefix("consumers/"), {})
+        if edit:
+            consumer["config"] |= edit(entry.name.decode().removeprefix("consumers/"), consumer["config"])
         entries.append(replace(entry, data=json.dumps(consumer).encode()))
     # `unread` is the rest of the last chunk that was taken from the file, which must not be lost
     return S2_HEAD + chunks_of(MAGIC + b"".join(entry.encode() for entry in entries) + reader.unread)

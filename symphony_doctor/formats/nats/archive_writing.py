@@ -24,7 +24,16 @@ from symphony_doctor.formats.nats.message_block import (
     checksum_key,
     plain_checksums,
 )
-from symphony_doctor.formats.nats.stream_archive import END, MAGIC, S2_HEAD, Archive, ArchiveEntry, Span, chunks_of
+from symphony_doctor.formats.nats.stream_archive import (
+    END,
+    MAGIC,
+    S2_HEAD,
+    Archive,
+    ArchiveEntry,
+    ConsumerEdit,
+    Span,
+    chunks_of,
+)
 
 _MAX_BUFFER_BYTES: Final = 256 * 1024
 _MAX_BLOCK_BYTES: Final = 4 * 1024 * 1024
@@ -153,17 +162,18 @@ def empty_tar(config: Mapping[str, Any], created: str) -> bytes:
     return b"".join(tar_of([("meta.inf", meta), ("meta.sum", _meta_checksum(config["name"], meta))]))
 
 
-def tar_with_settings(source: Archive, stream: str, settings: Mapping[str, Mapping[str, Any]]) -> Iterator[bytes]:
-    """Yield the parts of a copy of a stream.tar.s2, in which consumers have further ``settings``, given by name."""
+def tar_with_settings(source: Archive, stream: str, edit: ConsumerEdit) -> Iterator[bytes]:
+    """Yield the parts of a copy of a stream.tar.s2, whose consumers have the settings of ``edit``."""
     kept = []
     added = []
     for member in source.members:
         meta = {} if member.name else _consumer_meta(source.content(member.content))
         name = meta.get("durable_name") or meta.get("Name", "")
-        if name not in settings:
+        settings = edit(name, meta) if meta else {}
+        if not settings:
             kept.append(member.whole)
             continue
-        content = json.dumps({**meta, **settings[name]}).encode()
+        content = json.dumps({**meta, **settings}).encode()
         added.append(_tar_member(f"obs/{name}/meta.inf", content))
         # a server writes this checksum over the earlier one, which has the same length
         added.append(_tar_member(f"obs/{name}/meta.sum", _meta_checksum(f"{stream}/{name}", content)))

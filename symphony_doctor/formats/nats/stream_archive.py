@@ -50,6 +50,9 @@ _MAX_PART_BYTES: Final = 256 * 1024 * 1024
 
 _PAGE_SEQUENCES: Final = 1024
 
+ConsumerEdit = Callable[[str, Mapping[str, Any]], Mapping[str, Any]]
+"""Returns the settings to change in a consumer, given its name and its configuration."""
+
 Wanted = Callable[[bytes], object]
 """Selects messages by their subject."""
 

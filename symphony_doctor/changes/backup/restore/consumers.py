@@ -7,9 +7,11 @@ the messages, so a consumer can have delivered sequences that the restored strea
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from functools import partial
 from typing import Any, Final
+
+from msgspec.structs import replace
 
 from symphony_doctor.changes.backup.restore.holding import HOLD, is_held
 from symphony_doctor.changes.backup.restore.sources import wait_until_filled
@@ -84,6 +86,48 @@ async def restore_consumers(
         if config.get("opt_start_seq") != consumer.config.get("opt_start_seq"):
             notes.append(f"consumer {consumer.name} keeps its position through opt_start_seq {config['opt_start_seq']}")
     return expected, notes
+
+
+def settings_for_upload(saved: SavedStream, version: str, name: str, config: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the settings that a consumer of an archive gets for the upload. It is held, and inherits its replicas."""
+    settings: dict[str, Any] = {"num_replicas": 0} if _sets_replicas(config) else {}
+    if version in CONSUMER_PAUSE and any(consumer.name == name for consumer in saved.consumers):
+        settings |= HOLD
+    return settings
+
+
+def with_inherited_replicas(saved: SavedStream) -> SavedStream:
+    """Return a stream none of whose consumers sets several replicas, so that it can be uploaded with one."""
+    consumers = [
+        replace(consumer, config={**consumer.config, "num_replicas": 0})
+        if _sets_replicas(consumer.config)
+        else consumer
+        for consumer in saved.consumers
+    ]
+    return replace(saved, consumers=tuple(consumers))
+
+
+async def restore_replicas(
+    client: JetStreamClient, saved: SavedStream, expected: Iterable[ConsumerCopy]
+) -> list[ConsumerCopy]:
+    """Reverse ``with_inherited_replicas`` on the servers, and return the ``expected`` consumers with that change."""
+    counts = {
+        consumer.name: consumer.config["num_replicas"]
+        for consumer in saved.consumers
+        if _sets_replicas(consumer.config)
+    }
+    changed = []
+    for consumer in expected:
+        config = consumer.config
+        if consumer.name in counts:
+            config = {**config, "num_replicas": counts[consumer.name]}
+            await client.update_consumer(saved.name, config)
+        changed.append(replace(consumer, config=config))
+    return changed
+
+
+def _sets_replicas(config: Mapping[str, Any]) -> bool:
+    return bool((config.get("num_replicas") or 0) > 1)
 
 
 def _is_new_mirror(saved: SavedStream) -> bool:

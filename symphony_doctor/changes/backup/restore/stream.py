@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
+from functools import partial
 from typing import Any, BinaryIO, Final
 
 import msgspec
@@ -12,9 +13,12 @@ from msgspec.structs import replace
 
 from symphony_doctor.changes.backup.live_stream import read_stream
 from symphony_doctor.changes.backup.memory_streams import replay
-from symphony_doctor.changes.backup.restore.capacity import consumer_replicas
-from symphony_doctor.changes.backup.restore.consumers import restore_consumers
-from symphony_doctor.changes.backup.restore.holding import HOLD
+from symphony_doctor.changes.backup.restore.consumers import (
+    restore_consumers,
+    restore_replicas,
+    settings_for_upload,
+    with_inherited_replicas,
+)
 from symphony_doctor.changes.backup.restore.plan import backup_id
 from symphony_doctor.changes.backup.saved_gaps import gap_after_loading
 from symphony_doctor.changes.backup.shortfall import require_messages
@@ -28,7 +32,7 @@ from symphony_doctor.formats.backup_manifest import SavedFile, SavedStream
 from symphony_doctor.formats.nats.api_responses import Config, StreamContents, StreamInfo
 from symphony_doctor.formats.nats.s2 import S2Error
 from symphony_doctor.formats.nats.stream_archive import TAR, Archive
-from symphony_doctor.model.server_versions import CONSUMER_PAUSE, NEW_ARCHIVES
+from symphony_doctor.model.server_versions import NEW_ARCHIVES
 from symphony_doctor.safety.ledger import StreamCopy
 from symphony_doctor.sources.backups import Backup, reason_of
 
@@ -118,16 +122,11 @@ class Loader(Struct, frozen=True):
     ) -> LoadedStream:
         """Give an uploaded stream its consumers and ``replicas``. ``counted`` is the result of ``require_messages``."""
         message_count, expiry_notes = counted
-        # The upload can have used fewer replicas. They are raised after the consumers are restored, unless a consumer
-        # needs more replicas than the stream has.
-        if current_replicas < consumer_replicas(saved):
-            await scale(self.client, saved.name, replicas)
-            current_replicas = replicas
         info = await self._wait_until_settled(saved.name, current_replicas)
         last_seq = max(uploaded.state.last_seq, info.state.last_seq)
         consumers, consumer_notes = await restore_consumers(
             self.client,
-            saved,
+            with_inherited_replicas(saved),
             self.version,
             in_archive=uploaded.state.consumer_count,
             last_seq=last_seq,
@@ -135,6 +134,7 @@ class Loader(Struct, frozen=True):
         )
         if current_replicas != replicas:
             await scale(self.client, saved.name, replicas)
+        consumers = await restore_replicas(self.client, saved, consumers)
 
         # a stream that is created from its definition has no saved messages to compare
         expected_state = StreamContents(0, 0, 0, 0) if saved.method == "definition" else uploaded.state
@@ -163,41 +163,25 @@ class Loader(Struct, frozen=True):
             gap=gap,
         )
 
-    def _upload_replicas(self, saved: SavedStream, replicas: int) -> int:
-        """Return the replica count with which a stream is uploaded: 1 where that is safer, else its final ``replicas``.
+    def upload_options(self, saved: SavedStream, replicas: int) -> Iterator[UploadOptions]:
+        """Yield the configurations with which to try a stream's upload, until the account's limits accept one.
 
-        The caller adds the other replicas after the upload. There are three reasons to start with one:
+        One replica comes first, then the final count (``replicas``). Each is tried with the saved limits first, and
+        then with variants for which the server reserves less storage. There are three reasons to start with one:
 
-        - Before NATS 2.14.8 and 2.15.1, an empty replica can win an election during the upload.
-          The server that receives the archive can then crash (jetstream_cluster.go, ``monitorStream``).
+        - Before NATS 2.14.8 and 2.15.1, an empty replica can win an election during the upload. The server that
+          receives the archive can then crash (jetstream_cluster.go, ``monitorStream``).
         - Before 2.15, messages that are published again must not enter a Raft log. A replica that restarts would apply
           them without the transform of their subjects.
         - The leader of a replicated upload has a creation time of its own until it restarts. A stream that sources this
           one, now or later, then takes it for a new stream, and copies all messages again.
         """
-        # such a stream has no archive, and is only created
-        if saved.method == "definition":
-            return replicas
-        upload_creates_consumers = saved.method == "snapshot" or self.version in NEW_ARCHIVES
-        if upload_creates_consumers and consumer_replicas(saved) > 1:
-            return replicas  # a consumer cannot have more replicas than its stream
-        return 1
-
-    def upload_options(self, saved: SavedStream, replicas: int) -> Iterator[UploadOptions]:
-        """Yield the configurations with which to try a stream's upload, until the account's limits accept one.
-
-        The replica counts are the safest one, the final one (``replicas``), and the fewest possible. Each is tried
-        with the saved limits first, and then with variants for which the server reserves less storage.
-        """
         consumers_in_archive = self.head(saved).state.get("consumer_count", 0)
         consumer_count = max(len(saved.consumers), consumers_in_archive)
         # the stream is uploaded without its subjects, so that clients cannot write to it until it is verified
         closed_config = for_restore(reopened(saved.config), backup_id(self.backup.manifest), consumer_count)
-        can_start_alone = saved.archive and consumer_replicas(saved) <= 1
-        fewest_replicas = 1 if can_start_alone else replicas
-        safest_replicas = self._upload_replicas(saved, replicas)
-        distinct_counts = dict.fromkeys((safest_replicas, replicas, fewest_replicas))
-        for count in distinct_counts:
+        # a stream without an archive is only created
+        for count in dict.fromkeys((1, replicas) if saved.archive else (replicas,)):
             config = {**closed_config, "num_replicas": count}
             yield UploadOptions(config)
             yield from self._options_that_reserve_less(saved, config)
@@ -300,8 +284,9 @@ class Loader(Struct, frozen=True):
                 return await self._wait_until_settled(saved.name, replicas=0)
             # the restore request has the configuration to use, and the stream's saved state
             head = SnapshotHeader(options.config, self.head(saved).state)
-            holds = {consumer.name: HOLD for consumer in saved.consumers if self.version in CONSUMER_PAUSE}
-            return await upload(self.client, head, file, self.advance, is_unsized=options.is_unsized, settings=holds)
+            has_consumers = saved.consumers or head.state.get("consumer_count")
+            edit = partial(settings_for_upload, saved, self.version) if has_consumers else None
+            return await upload(self.client, head, file, self.advance, is_unsized=options.is_unsized, edit=edit)
 
     async def _wait_until_settled(self, name: str, replicas: int) -> StreamInfo:
         """Return STREAM.INFO once the stream is served. Also wait briefly for its ``replicas``, unless that is 0."""
