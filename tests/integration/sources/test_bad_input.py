@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gzip
 import json
 import os
 import shutil
@@ -243,3 +244,21 @@ def test_secrets_in_broken_files(tree: Path) -> None:
         shown = whole[at - 25 : at + 20].decode()
         assert not any(shown[i : i + 12] in done.out for i in range(len(shown) - 12) if shown[i : i + 12].isalnum())
         path.write_bytes(whole)
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can give files to another user")
+@pytest.mark.parametrize(("owner", "is_collected"), [(4321, True), (0, False)])
+def test_a_bundle_has_only_a_log_that_the_service_may_read(tree: Path, owner: int, *, is_collected: bool) -> None:
+    node = tree / "node1"
+    log = node / "other.log"
+    log.write_text("[1] 2026/11/25 10:00:00.000000 [ERR] the canary sings\n")
+    log.chmod(0o600)
+    config = node / "nats.config"
+    lines = [line for line in config.read_text().splitlines() if not line.startswith(("log_file", "logfile"))]
+    config.write_text("\n".join([*lines, f'log_file: "{log}"', ""]))
+    for path in (node, *node.rglob("*")):
+        os.lchown(path, owner if path == log else 4321, 4321)
+
+    bundle = tree / "bundle.tar.gz"
+    doctor("bundle", "collect", "--node", str(node), "--offline", "--output", str(bundle))
+    assert (b"the canary sings" in gzip.decompress(bundle.read_bytes())) is is_collected
