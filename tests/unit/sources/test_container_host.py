@@ -82,7 +82,8 @@ def test_sources_and_repairs_use_the_same_words(host: ContainerHost, tmp_path: P
     """A program in the place of docker or kubectl runs here what stands behind the words."""
     count = len(host.words) - 1
     program = tmp_path / host.program
-    program.write_text(f'#!/bin/sh\necho "$@" | cut -d" " -f1-{count} >> {tmp_path}/asked\nshift {count}\nexec "$@"\n')
+    record = f'echo "$@" | head -n 1 | cut -d" " -f1-{count} >> {tmp_path}/asked'
+    program.write_text(f'#!/bin/sh\n{record}\nshift {count}\nexec "$@"\n')
     program.chmod(0o755)
     environment = {**os.environ, "PATH": f"{tmp_path}:{os.environ['PATH']}"}
 
