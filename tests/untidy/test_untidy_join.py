@@ -14,6 +14,7 @@ from functools import partial
 from pathlib import Path
 
 import pytest
+from nats.js.api import Placement, StorageType, StreamConfig
 
 from symphony_doctor.changes.jetstream.client import JetStreamClient
 from symphony_doctor.changes.join.record import FOLDER, Phase
@@ -200,13 +201,16 @@ def test_an_undo_keeps_the_memory_streams_that_appear_while_another_node_stops(t
             created = one.root / "created"
             pause = f"touch {reached}; until [ -e {created} ]; do sleep 0.1; done"
             service = lab_service(one.root, f'[ "$1-${{2##*/}}" != stop-node2 ] || {{ {pause}; }}')
-            undo = asyncio.create_task(run_join(one, "--undo", service=service))
+            undo = asyncio.create_task(run_join(one, "--undo", "--service", service))
             while not (reached.exists() or undo.done()):  # noqa: ASYNC110 - a file
                 await asyncio.sleep(0.1)
             streams_by_node: dict[str, str] = {}
             async with one.lab.client("alice", "node1") as client:
                 for name in (f"LATE{number}" for number in range(100)):
-                    info = await client.jetstream().add_stream(name=name, subjects=[name], storage="memory")
+                    # servers avoid node1, which has the most streams
+                    placement = None if streams_by_node else Placement(tags=["node1"])
+                    config = StreamConfig(name=name, subjects=[name], storage=StorageType.MEMORY, placement=placement)
+                    info = await client.jetstream().add_stream(config)
                     if streams_by_node.setdefault(info.cluster.leader, name) != name:
                         await client.jetstream().delete_stream(name)
                         continue
