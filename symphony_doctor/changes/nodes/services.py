@@ -23,6 +23,9 @@ async def control(shell: NodeShell, action: str) -> None:
     # an unknown pod has no commands; one with an unsafe name gets only a shell comment, which would seem to succeed
     if not commands or commands[0].startswith("#"):
         raise NodeFailed(printable(f"{shell.name}: cannot {action} its pod. Check the permission to list pods"))
+    if action in {"start", "restart"}:
+        # a script outlives a doctor that was killed or lost its connection, and may still change the node
+        await shell.manager.await_scripts(CONTROL_SECONDS)
     if action in {"start", "restart"} and shell.service_program == "systemctl":
         # earlier failures may have used up the unit's start limit, and then even a restart would only stop it. This
         # fails for a unit that is not loaded, and where sudo allows only start and stop

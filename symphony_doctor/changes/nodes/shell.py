@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import hashlib
 import io
 import os
 import re
@@ -21,6 +22,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from symphony_doctor.common.errors import NotDoneError
+from symphony_doctor.common.polling import poll
 from symphony_doctor.formats.printable import printable
 from symphony_doctor.model.command import paste_lines
 from symphony_doctor.model.kubernetes import DATA_VOLUMES, Pod
@@ -65,6 +67,17 @@ _SERVICE_MANAGERS: Final = frozenset({"systemctl", "docker"})
 """Programs that restart a service with one command, which completes even if the doctor exits."""
 
 _MAINTAIN_SECONDS: Final = 3600.0
+
+_SSH_FAILURE: Final = 255
+"""The exit status of ssh for a lost connection. The script on the host does not end with it."""
+
+_MARKED: Final = 'shift; "$@"; exit'
+"""Runs a program, and meanwhile keeps its first argument in the list of processes."""
+
+_ENDING_SECONDS: Final = 10.0
+
+_unended: set[tuple[str, str]] = set()
+"""The host and the directory of each node on which a script has lost its connection, and may still run."""
 
 _NO_VOLUMES: Final = DockerVolumes()
 
@@ -235,8 +248,15 @@ class NodeShell(Struct, frozen=True):
         # machine, where the node's directory does not exist
         lock_directory = "." if self.is_in_container else self.directory
         status, output, errors = await self.manager._run_unchecked(  # noqa: SLF001 - of the same class
-            scripts.script("maintain"), self.filled(command), lock_directory, seconds=_MAINTAIN_SECONDS
+            scripts.script("maintain"),
+            self.filled(command),
+            lock_directory,
+            self.manager._mark,  # noqa: SLF001
+            seconds=_MAINTAIN_SECONDS,
         )
+        if status == _SSH_FAILURE and self._is_behind_ssh:
+            await self._require_no_lost_script()
+            raise self.failure("the connection was lost. The command no longer runs, and its result is unknown", errors)
         if status:
             lines = (output + errors).decode("utf-8", "replace").splitlines()
             details = "".join(f"\n  {harmless_line(line)}" for line in lines)
@@ -307,13 +327,17 @@ class NodeShell(Struct, frozen=True):
 
         Raises ``NodeFailed`` if either command fails, or after ``seconds``.
         """
+        await self._require_no_lost_script()
+        await other._require_no_lost_script()
         sender_environment = await self._log_in()
         receiver_environment = await other._log_in()
         # each command comes with the bytes that it must read first: behind SSH, its script
-        sender_command, sender_input = self.command(_IN_DIRECTORY, (self.working_directory, *arguments))
+        sender_command, sender_input = self.command(*self._marked(_IN_DIRECTORY, (self.working_directory, *arguments)))
         # behind SSH, the sender's login can print text before the data; the receiver skips it up to the separator line
         receiver_script = _SKIP_TO_SEPARATOR + _IN_DIRECTORY if self._is_behind_ssh else _IN_DIRECTORY
-        receiver_command, receiver_input = other.command(receiver_script, (other.working_directory, *reading))
+        receiver_command, receiver_input = other.command(
+            *other._marked(receiver_script, (other.working_directory, *reading))
+        )
         try:
             async with contextlib.AsyncExitStack() as stack, asyncio.timeout(seconds):
                 reader, writer = os.pipe()
@@ -334,7 +358,12 @@ class NodeShell(Struct, frozen=True):
                     sender.communicate(sender_input), receiver.communicate()
                 )
         except TimeoutError:
+            self._note_lost_script()
+            other._note_lost_script()
             raise self.failure(f"the copy to {other.name} did not end within {seconds:g} s") from None
+        for shell, process in ((self, sender), (other, receiver)):
+            if process.returncode == _SSH_FAILURE:
+                shell._note_lost_script()  # noqa: SLF001 - of the same class
         if sender.returncode or receiver.returncode:
             errors = _after_separator(sender_errors) + _after_separator(receiver_errors)
             raise self.failure(f"cannot copy to {other.name}", errors)
@@ -358,13 +387,67 @@ class NodeShell(Struct, frozen=True):
 
         Behind SSH, anything that the login has printed is removed from both outputs. Raises ``NodeFailed`` after
         ``seconds``, or if the login succeeds without running the script.
+
+        If the connection is lost, wait for the script's end. Until that is confirmed, no other script runs on the node.
         """
+        await self._require_no_lost_script()
+        marked_script, marked_arguments = self._marked(script, arguments)
         try:
-            async with self.started(script, *arguments, errors=PIPE) as process, asyncio.timeout(seconds):
-                output, errors = await process.communicate(data)
+            status, output, errors = await self._communicate(marked_script, marked_arguments, data, seconds)
         except TimeoutError:
+            self._note_lost_script()
             raise self.failure(f"no result within {seconds:g} s") from None
-        status = process.returncode or 0
+        if status == _SSH_FAILURE and self._is_behind_ssh:
+            self._note_lost_script()
+            if _SEPARATOR_LINE in output:
+                await self.await_scripts(seconds)
+        return self._without_login_output(status, output, errors)
+
+    async def _communicate(
+        self, script: str, arguments: Sequence[str], data: bytes, seconds: float
+    ) -> tuple[int, bytes, bytes]:
+        async with self.started(script, *arguments, errors=PIPE) as process, asyncio.timeout(seconds):
+            output, errors = await process.communicate(data)
+        return process.returncode or 0, output, errors
+
+    @property
+    def _mark(self) -> str:
+        """Return the word by which the list of processes shows a script of any doctor for this node."""
+        return f"symphony-doctor-script-{hashlib.sha256(os.fsencode(self.directory)).hexdigest()[:16]}"
+
+    def _marked(self, script: str, arguments: tuple[str, ...]) -> tuple[str, tuple[str, ...]]:
+        """Return a script and its arguments that run the given ones under the node's ``_mark``."""
+        if self.is_in_container:
+            return script, arguments
+        return _MARKED, (self._mark, *_sh_command(script, *arguments))
+
+    def _note_lost_script(self) -> None:
+        # on this machine, a script is killed with its process group
+        if self._is_behind_ssh:
+            _unended.add((self.host, self.directory))
+
+    async def _require_no_lost_script(self) -> None:
+        if (self.host, self.directory) in _unended:
+            await self.await_scripts(_ENDING_SECONDS)
+
+    async def await_scripts(self, seconds: float) -> None:
+        """Wait until no script of any doctor runs for this node. Raises ``NodeFailed``, also if that is unknown."""
+        # the search must not find itself, so it gets the mark in two parts
+        mark_parts = (self._mark[:1], self._mark[1:])
+        async for _ in poll(seconds, every=1):
+            try:
+                result = await self._communicate(scripts.script("find_script"), mark_parts, b"", _DEFAULT_SECONDS)
+            except TimeoutError:
+                raise self.failure("a script of the doctor may still run, and the host does not respond") from None
+            status, output, errors = self._without_login_output(*result)
+            if status:
+                raise self.failure("cannot check whether a script of the doctor still runs", errors, status)
+            if output.strip() == b"ended":
+                _unended.discard((self.host, self.directory))
+                return
+        raise self.failure(f"a script of the doctor still runs. Wait until `pgrep -f {self._mark}` finds nothing there")
+
+    def _without_login_output(self, status: int, output: bytes, errors: bytes) -> tuple[int, bytes, bytes]:
         if not self._is_behind_ssh:
             return status, output, errors
         # behind SSH, a separator line is printed right before the script begins

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Mapping
+from contextlib import suppress
 from itertools import chain
 from pathlib import Path
 from typing import Any
@@ -297,7 +298,10 @@ def test_a_copy_to_another_node_that_hangs_is_ended_with_its_processes(tmp_path:
         asyncio.run(one.send(hangs, two, hangs, seconds=1.0))
     left = [int(each) for each in (tmp_path / "pids").read_text().split()]
     assert len(left) == len(NAMES)
-    assert not [each for each in left if Path(f"/proc/{each}").exists()]
+    for pid in left:
+        # a killed process stays as a zombie, without a command line, until init has reaped it
+        with suppress(FileNotFoundError, ProcessLookupError):
+            assert Path(f"/proc/{pid}/cmdline").read_bytes() == b""
 
 
 def test_what_servers_repair_by_themselves_is_waited_for_and_needs_no_undo(tmp_path: Path) -> None:
