@@ -155,7 +155,7 @@ class Reason(StrEnum):
     SERVICE_DENIED = (
         "closed to the service",
         EvidenceState.DENIED,
-        "{where}: the user that runs Symphony may not read it, so the doctor does not. Check its owner and its mode",
+        "{where}: the user that runs Symphony may not read it. Check its owner and its mode",
     )
 
     LINK_LOOP = "loop of symbolic links", EvidenceState.UNREADABLE, "{where} is a loop of symbolic links"
