@@ -375,7 +375,7 @@ def lacking_messages(first: _Replicas, second: _Replicas) -> dict[str, SequenceS
                     missing -= earlier.removed_lately
                 if 0 < replica.possible.first <= other.may_be_purged_until:
                     # a purge would also have removed them from this replica's index
-                    missing = missing.after(replica.possible.first) | (missing & replica.indexed)
+                    missing = missing.after(other.may_be_purged_until) | (missing & replica.indexed)
                 if replica.last == earlier.last and not replica.may_buffer_old:
                     missing |= other.certain.after(replica.last).up_to(other.old_until)
                 by_peer.append(missing)

@@ -193,6 +193,7 @@ def test_a_difference_that_may_pass_is_neither_a_loss_nor_a_comparison(compare):
 def test_a_purge_can_be_forgotten_with_the_index(compare):
     one_block = blocks(FIRST + SECOND)
     assert compare(one_block, WITHOUT_FIRST, one_block) == NOT_COMPARED
+    assert compare(one_block, blocks(FIRST + SECOND + tombstones([3])), one_block) == NOT_COMPARED
     assert compare(one_block, indexed(WITHOUT_FIRST, RANGES), one_block) == [0, 5, 0]
 
 
