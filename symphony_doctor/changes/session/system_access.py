@@ -342,6 +342,10 @@ def _refusal_advice(
         return f"With {node_options()}, the doctor could use {join_names(alternatives)}"
     if not candidates:
         return "Use --service for the command that restarts a node"
+    for name, (node, _, why_unsuitable) in candidates.items():
+        is_edited = not why_unsuitable and edits_of_operator(gate.cluster, node)
+        if is_edited and not refusal_of_key_restart(gate, node, Operation.RESTART):
+            return f"Review the edit. If it is right, load it with `restart {name} --system-key`"
     for name, candidate in candidates.items():
         would_lose_data = not candidate.why_unsuitable and gate.stopping((name,)).lost
         if would_lose_data:
@@ -349,9 +353,6 @@ def _refusal_advice(
             return f"Let the owners scale that data to 3 replicas, or give it up with `restart {name} --system-key`"
     if any(endangered_memory_streams(gate.cluster, candidate.node) for candidate in candidates.values()):
         return "Start the missing node again, or let the owners save and delete such streams"
-    for name, candidate in candidates.items():
-        if edits_of_operator(gate.cluster, candidate.node) and not gate.stopping((name,)).start_faults:
-            return f"Review the edit. If it is right, load it with `restart {name} --system-key`"
     return "Repair that first"
 
 
