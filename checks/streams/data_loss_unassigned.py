@@ -149,8 +149,8 @@ def standalone_streams(cluster: Cluster) -> Iterator[Finding | Gap]:
         )
     elif not _has_read_jwt(cluster, {key.account for key in streams}):
         # only their JWTs tell these streams from those of a replaced identity, which need another repair
-        title = f"Make the account JWTs of {listing(names)} readable, which show whether the identity was replaced"
-        finding = replace(finding, remedies=(Remedy(title, ()),))
+        question = "whether the account JWTs of these streams fit the present identity"
+        finding = replace(finding, remedies=(find_out(cluster, names, question),))
     yield finding
 
 
