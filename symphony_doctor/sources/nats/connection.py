@@ -70,7 +70,7 @@ async def connect(
 
     A user that has its one connection gets that instead. Raises ``RefusedError``: denied, timed out or unreachable.
     """
-    if credentials.connection is not None:
+    if isinstance(credentials.connection, Connection):
         yield credentials.connection
         return
     client = DoctorClient(is_for_diagnosis=True, max_received_bytes=MAX_RECEIVED_BYTES)

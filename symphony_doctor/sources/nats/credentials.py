@@ -11,7 +11,6 @@ from contextlib import suppress
 from functools import lru_cache
 from itertools import chain
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from msgspec import Struct, field
 from msgspec.structs import replace
@@ -31,9 +30,6 @@ from symphony_doctor.sources.connecting import remote_certificates
 from symphony_doctor.sources.files.reading import read_file, read_raw, read_text
 from symphony_doctor.sources.node.tokens import token_of
 from symphony_doctor.sources.tls_context import client_context
-
-if TYPE_CHECKING:
-    from symphony_doctor.sources.nats.connection import Connection
 
 _LIMIT = 1024 * 1024
 
@@ -184,8 +180,8 @@ class Credentials(Struct, frozen=True):
     permissions: Permissions = field(default_factory=Permissions)
     """the permissions in the user JWT, if it has any"""
     is_system: bool = False
-    connection: Connection | None = None
-    """the only connection that the user may have, whichever server is asked for"""
+    connection: object = None
+    """the only ``Connection`` that the user may have, whichever server is asked for"""
 
     @property
     def account(self) -> str | None:

@@ -72,9 +72,9 @@ class Session:
         An earlier connection of the same user is reused if it leads to that server and still works. An address that
         ``is_given`` may be a load balancer's, so a slow login there gets further attempts beside it.
         """
-        from symphony_doctor.sources.nats.connection import connect  # noqa: PLC0415 - it imports the client
+        from symphony_doctor.sources.nats.connection import Connection, connect  # noqa: PLC0415 - imports nats-py
 
-        if credentials.connection is not None:
+        if isinstance(credentials.connection, Connection):
             return credentials.connection
         # users of several accounts can come from one file
         key = (address, f"{credentials.label} {credentials.account}")
