@@ -467,8 +467,8 @@ def _lowered_limit_finding(node: Node, limit: str, usage: _Usage, size_in_file: 
     problem = f"lower than the {'stored' if usage.stored >= usage.reserved else 'reserved'} size"
     finding = node_finding(
         title=f"{key} on {node.name} would be {problem}",
-        detail=f"Do not restart {node.name}. Its streams need {format_size(needed)}, but the edited nats.config "
-        f"allows only {format_size(size)}.",
+        detail=f"The edited nats.config allows {format_size(size)}, which is {problem} of {format_size(needed)}. "
+        "Do not restart a node with this file.",
         subject=Subject("setting", f"nats.config/{key} of {node.name}"),
         evidence=_limit_evidence(limit, {node.name: size_in_file}, f"{limit} above {format_size(needed)}"),
         remedies=revert_edit(node, edits),
