@@ -651,7 +651,7 @@ def _apply_confirmations(
         confirm_with = stream_name if name_counts[stream_name] <= 1 else qualified_name
         accepted_words = (confirm_with, qualified_name, f"{account}/{stream_name}")
         is_confirmed = any(word in typed_words for word in accepted_words)
-        action = step.action
+        action: RestoreAction = step.action
         if is_confirmed and step.existing is None:
             action = RestoreAction.RESTORE
         elif (
