@@ -52,9 +52,7 @@ def test_dl011_fault_a_server_restarts_without_messages_of_a_block(tmp_path, ver
             await clients.until_acknowledged(one)
             report = await asyncio.to_thread(node2.doctor, f"run --json --select DL011 {ACCESS}")
             assert roots(report) == [("DL011", ["node2"])]
-            assert report.findings("DL011")[0]["title"].startswith(
-                f"Stream {stream} lacks messages in the store"
-            )
+            assert report.findings("DL011")[0]["title"].startswith(f"Stream {stream} lacks messages in the store")
 
             screen = await asyncio.to_thread(node2.doctor, f"run {ACCESS}")
             command = re.findall(r"symphony-doctor (fix .*)", screen.out)[-1] + " --yes"

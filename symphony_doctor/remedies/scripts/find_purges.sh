@@ -8,6 +8,7 @@ cd "$1" || exit
 purge='"request":{.*"keep":[1-9]'
 
 while read -r group; do
+    # shellcheck disable=SC2231 # the group can be a pattern
     for log in ./*/_js_/$group; do
         [ -e "$log" ] || continue
         # only grep's own status 1 shows that it has read all files
