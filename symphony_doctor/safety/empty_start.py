@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection
 
 from symphony_doctor.model.cluster import Cluster, Node
-from symphony_doctor.model.evidence import Missing, Reason
+from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.jetstream import Stream
 from symphony_doctor.model.raft import peer_id
 from symphony_doctor.model.retention import setting
@@ -16,6 +16,10 @@ from symphony_doctor.safety.node_store import StreamKey, meta_store, stream_dire
 
 def at_risk_in_start(cluster: Cluster, node: Node) -> list[Stream]:
     """Return the interest streams that a node copies at its next start, because its store or data directory is gone."""
+    peers = (peer.system_account for peer in cluster.nodes if peer.name != node.name)
+    system_accounts = {account.value for account in peers if isinstance(account, Seen)}
+    if system_accounts and isinstance(node.system_account, Seen) and node.system_account.value not in system_accounts:
+        return []  # with another identity, it gets none of their streams
     meta = meta_store(node)
     is_empty = has_lost_store(node) or (isinstance(meta, Missing) and meta.reason is Reason.DATA_NOT_FOUND)
     return absent_interest_streams(cluster, node) if is_empty else []

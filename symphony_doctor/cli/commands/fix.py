@@ -17,7 +17,15 @@ from symphony_doctor.cli.commands.verify import RATE, verification_of
 from symphony_doctor.cli.completion import complete_nodes
 from symphony_doctor.cli.option_groups import GroupedGroup, hide_options
 from symphony_doctor.cli.options import Option
-from symphony_doctor.cli.repair_options import ACCOUNT_ACCESS, JOURNAL, LOST, SERVICE, YES, change_options
+from symphony_doctor.cli.repair_options import (
+    ACCOUNT_ACCESS,
+    JOURNAL,
+    LOST,
+    SERVICE,
+    YES,
+    YES_DESTRUCTIVE,
+    change_options,
+)
 from symphony_doctor.cli.request import ClusterOptions, request_of
 from symphony_doctor.cli.target_options import DEBUG_PODS, OFFLINE, RUNNING_CLUSTER, evidence_options
 from symphony_doctor.cli.user_path import UserPath
@@ -127,7 +135,7 @@ def log(journal: Path | None) -> None:
 @command.command("undo")
 @click.argument("step", required=False)
 @RUNNING_CLUSTER.plus(DEBUG_PODS, OFFLINE)
-@change_options(YES, *ACCOUNT_ACCESS, SERVICE)
+@change_options(YES, YES_DESTRUCTIVE, *ACCOUNT_ACCESS, SERVICE)
 @CHECKS_DIR
 def undo_steps(
     step: str | None, target: ClusterOptions, options: RepairOptions, checks_directories: tuple[Path, ...]

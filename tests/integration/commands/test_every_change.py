@@ -57,7 +57,8 @@ def prepare(lab):
     os.utime(config, (0, 0))  # a newer value would be the operator's decision
     repaired = doctor("fix", "--yes", "--select=CF008", *access, f"--journal={root}/fix undo")
     assert "restart pending" in repaired.out, repaired
-    for node in lab.nodes:
+    # `credentials` restarts only a node without edits
+    for node in lab.nodes[1:]:
         with (node.directory / "nats.config").open("a") as file:
             file.write("\nmax_payload: 2MB\n")
     asyncio.run(request(lab, "STREAM.CREATE.FEW", {"name": "FEW", "num_replicas": 1}))
