@@ -53,6 +53,16 @@ def test_one_run_and_one_fix_repair_a_mistake_on_another_host(lab: HostLab, logi
     assert (repair.status, "done: Restart node2" in repair.out) == (0, True), repair.out
 
 
+def test_the_seeds_of_the_other_nodes_reach_no_disk(lab: HostLab) -> None:
+    assert at_terminal(root(lab), "run -v").out.splitlines()[0] == READING
+    config = "/opt/symphony/symphony.config"
+    seeds = f"$(grep -oE 'S[OA][A-Z2-7]{{56}}' {config})"
+    folders = "/opt/symphony /root /home /tmp /var/tmp /var/log /run /dev/shm"
+    for name in ("node1", *PEERS):
+        search = f'find {folders} -xdev -type f -exec grep -lsF "{seeds}" {{}} +'
+        assert lab[name].sh(search, check=False).out.split() == [config]
+
+
 def nft(lab: HostLab, node: str, rules: str) -> str:
     """Run nft in the network of a node."""
     program = shutil.which("nft", path="/usr/sbin:/usr/bin")

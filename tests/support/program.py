@@ -229,17 +229,19 @@ def lab_service(root: Path, before: str = "") -> str:
     return f"sh {script} {{action}} {{directory}}"
 
 
+FIND_DOCTOR = (
+    "doctor=$PPID\n"
+    "while grep -qx 'sh\\|dash\\|bash' /proc/$doctor/comm; do\n"
+    "    doctor=$(awk '/^PPid/ { print $2 }' /proc/$doctor/status)\n"
+    "done\n"
+)
+"""Shell code that sets $doctor to the first ancestor that is not a shell."""
+
+
 def killing_service(root: Path, action: str, node: str = "*", condition: str = "true") -> str:
     """Return a ``--service`` that kills the doctor in place of an action, if the shell code ``condition`` succeeds."""
-    # the doctor is the first ancestor that is not a shell
-    return lab_service(
-        root,
-        "doctor=$PPID\n"
-        "while grep -qx 'sh\\|dash\\|bash' /proc/$doctor/comm; do\n"
-        "    doctor=$(awk '/^PPid/ { print $2 }' /proc/$doctor/status)\n"
-        "done\n"
-        f'case "$1 $2" in "{action} "*/{node}) {condition} && exec kill -9 $doctor;; esac',
-    )
+    kill = f'case "$1 $2" in "{action} "*/{node}) {condition} && exec kill -9 $doctor;; esac'
+    return lab_service(root, f"{FIND_DOCTOR}{kill}")
 
 
 def crashing_service(root: Path, action: str, pid: int) -> str:

@@ -10,7 +10,7 @@ import pytest
 from symphony_doctor.lab import layout
 from symphony_doctor.lab.faults import common
 from tests.support.disks import mount_tmpfs
-from tests.support.program import PROGRAM, lab_service
+from tests.support.program import FIND_DOCTOR, PROGRAM, lab_service
 from tests.support.servers import NEWEST, OLDEST, server_of
 from tests.untidy import audit, clients, commands, reading, repairing, site
 from tests.untidy.commands import NODES
@@ -142,9 +142,9 @@ async def move_to_disks(one, mounts):
 
 
 def kill_in_copy_to_node3(folder, patch):
-    """Put a `sync` into PATH that kills its caller when the copy on node3 still has its temporary name."""
+    """Put a `sync` into PATH that kills the doctor when the copy on node3 still has its temporary name."""
     program = folder / "sync"
-    program.write_text('#!/bin/sh\ncase "$*" in */node3/*/jetstream.part) kill -9 $PPID;; esac\n')
+    program.write_text(f'#!/bin/sh\n{FIND_DOCTOR}case "$*" in */node3/*/jetstream.part) kill -9 $doctor;; esac\n')
     program.chmod(0o755)
     patch.setenv("PATH", str(folder), prepend=os.pathsep)
 

@@ -85,7 +85,9 @@ def test_a_temporary_file_is_its_owners_alone_and_gone_on_every_way_out(
         text=True,
     )
     _wait_for(tmp_path / "reached", process)
-    (temporary,) = folder.iterdir()
+    # it has no name yet, so that not even a kill leaves it
+    assert list(folder.iterdir()) == []
+    (temporary,) = (file for file in Path(f"/proc/{process.pid}/fd").iterdir() if file.readlink().parent == folder)
     assert stat.S_IMODE(temporary.stat().st_mode) == 0o600
 
     process.send_signal(number)

@@ -15,6 +15,7 @@ from symphony_doctor.api import (
     Restart,
     Seen,
     Severity,
+    StreamDirectory,
     Subject,
     check,
 )
@@ -23,12 +24,14 @@ from symphony_doctor.diagnosis.engine.diagnose import diagnose
 from symphony_doctor.diagnosis.engine.load import LoadedChecks
 from symphony_doctor.diagnosis.engine.start_faults import with_start_faults
 from symphony_doctor.internal_api import judges_start
+from symphony_doctor.model.configuration import Listen
 from symphony_doctor.output.reports.stopping import stopping_document
 from symphony_doctor.safety.gate import Gate, RefusalKind
 from symphony_doctor.safety.stopping import stopping
 from symphony_doctor.testing import NOW, changed, healthy
 from tests.unit import forbidding
 from tests.unit.checks.judging import found
+from tests.unit.checks.test_config_not_loaded import digests
 
 NODES = ("node1", "node2", "node3")
 STORED = 5 * 2**20
@@ -94,6 +97,21 @@ def test_an_edit_that_lowers_a_limit_below_the_stored_size_forbids_the_stop():
     assert answer(cluster)["unstartable"] == ["node2"]
     assert refusals(cluster, "node1") == []
     assert refusals(with_edited_limit(2 * STORED)) == []
+
+
+def test_a_port_that_is_used_twice_forbids_the_stop():
+    config = replace(healthy().node("node2").nats_config.get(), websocket=Listen(None, 4222, "n:3:1"))
+    cluster = changed(healthy(), "node2", nats_config=Seen(config, "nats.config"))
+    assert (RefusalKind.CONFIGURATION, "CF007") in refusals(cluster)
+    assert refusals(cluster, "node1") == []
+
+
+def test_an_encrypted_store_without_its_key_forbids_the_stop():
+    edited = digests("sha256:1", "sha256:2", written_after=60)
+    stored = StreamDirectory("A", "S", None, "encrypted", encrypted=True)
+    encrypted = changed(edited, "node2", stream_directories=Seen((stored,), "storage"))
+    assert (RefusalKind.CONFIGURATION, "CF011") in refusals(encrypted)
+    assert (RefusalKind.CONFIGURATION, "CF011") not in refusals(edited)
 
 
 def test_a_check_that_crashes_makes_the_answer_unknown(monkeypatch):

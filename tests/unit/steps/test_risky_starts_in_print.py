@@ -43,3 +43,5 @@ def test_a_node_without_its_store(retention):
     cluster = without(with_streams(healthy(), set_retention), "node3")
     cluster = changed(cluster, "node3", store=gone, stream_directories=gone)
     assert (start_command(cluster) == FIX) is (retention == "interest")
+    other_identity = Seen("AOTHER", "nats.config")
+    assert start_command(changed(cluster, "node3", system_account=other_identity)) != FIX
