@@ -149,6 +149,22 @@ def test_an_edit_that_a_reload_refused_is_put_back_and_not_loaded(start_detached
     assert findings(lab, "CF003", "CF011") == []
 
 
+def test_an_edit_below_the_reserved_size_is_put_back_before_any_restart(start_detached):
+    lab = start_detached(mirror_replicas=3)
+    request(lab, "STREAM.CREATE.ORDERS", {"name": "ORDERS", "num_replicas": 3, "max_bytes": 500 << 20})
+    time.sleep(1)  # the doctor reads the time of a file in whole seconds
+    for node in lab.nodes:
+        edit_nats_config(lab, node.name, "max_file: 1GB", "max_file: 100MB")
+
+    found = findings(lab, "CF003")
+    assert [each["title"] for each in found] == [
+        f"jetstream.max_file on {node.name} would be lower than the reserved size" for node in lab.nodes
+    ]
+    done = repair(lab, "--select", ",".join(each["id"] for each in found))
+    assert "set jetstream.max_file" not in done.stdout.partition("done: Restart")[2]
+    assert findings(lab, "CF003", "JS040") == []
+
+
 def test_a_restart_that_did_not_help_is_not_repeated(start_detached):
     """Each start rewrites nats.config afterwards, as a configuration manager can."""
     lab = start_detached(mirror_replicas=3)

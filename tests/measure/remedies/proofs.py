@@ -103,7 +103,6 @@ SAME: Mapping[str, str] = {
     "JS002 resubmit": "JS003 resubmit",
     "JS025 fetch_again": "JS016 fetch_again",
     "JS026 fetch_again": "JS016 fetch_again",
-    "CF003 revert_edit": "CF011 revert_edit",
     "DL003 edit": "RT004 edit",
     "DL004 edit": "CF010 edit",
     "AC010 edit": "CF010 edit",
@@ -211,6 +210,7 @@ ELSEWHERE: Mapping[str, str] = {
         ("CF018 restart", "CF018 _end_override_remedy", "CO008 _finding"),
         "tests/integration/checks/test_running_settings.py",
     ),
+    "CF003 revert_edit": "tests/integration/checks/test_running_settings.py",
     "CF011 revert_edit": "tests/integration/checks/test_running_settings.py",
     "SV014 restart": "tests/integration/checks/test_stuck_changes.py",
     **dict.fromkeys(
