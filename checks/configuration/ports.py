@@ -15,6 +15,7 @@ from symphony_doctor.api import (
     EvidenceEntry,
     Finding,
     Gap,
+    Inspect,
     Iterator,
     Kind,
     Mapping,
@@ -32,6 +33,7 @@ from symphony_doctor.internal_api import (
     DEFAULT_UI_PORT,
     StartFault,
     are_units_of_one_host,
+    is_written_since_start,
     judges_start,
     last_ports,
     node_finding,
@@ -60,6 +62,11 @@ class _Port(Struct, frozen=True):
     """``None`` if the port is open on all interfaces"""
     number: int
     where: str
+
+    @property
+    def file(self) -> str:
+        """The configuration file that sets it."""
+        return "symphony.config" if self.purpose == "UI" else "nats.config"
 
     def collides_with(self, other: _Port) -> bool:
         """Tell whether both ports cannot be open on one machine."""
@@ -214,8 +221,12 @@ def _clash_finding(cluster: Cluster, number: int, port_by_node: dict[str, _Port]
     nodes = tuple(sorted(port_by_node))
     purposes = sorted({port.purpose for port in port_by_node.values()})
     files = sorted({"symphony.config, as network.uiport" if purpose == "UI" else "nats.config" for purpose in purposes})
-    listening = [name for name in nodes if _listens_on(cluster, name, number)]
-    too_late = [name for name in nodes if listening and name not in listening]
+    if listening := [name for name in nodes if _listens_on(cluster, name, number)]:
+        too_late = [name for name in nodes if name not in listening]
+        reason = f"{listening[0]} listens on its port {number}"
+    else:
+        too_late = [name for name in nodes if _is_edited_while_running(cluster, name, port_by_node[name])]
+        reason = f"another node has its port {number}"
     finding = node_finding(
         title=f"{listing(nodes)} use the same port {number} on one host ({listing(purposes)})",
         detail=f"It is set in {listing(files)}. Only one node can listen on it, and the one that starts later fails.",
@@ -225,11 +236,16 @@ def _clash_finding(cluster: Cluster, number: int, port_by_node: dict[str, _Port]
             for node, port in sorted(port_by_node.items())
         ),
         remedies=_end_clash_remedy(cluster, number, port_by_node, used_numbers),
-        start_faults=(StartFault(name, f"{listening[0]} listens on its port {number}") for name in too_late),
+        start_faults=(StartFault(name, reason) for name in too_late),
     )
     # The route ports tell which address is which node. So their clash explains the findings on a missing route
     # (RT002) and on an even number of nodes (QU003).
     return replace(finding, explains=("RT002", "QU003")) if purposes == ["route"] else finding
+
+
+def _is_edited_while_running(cluster: Cluster, name: str, port: _Port) -> bool:
+    node = node_of(cluster, name)
+    return node.is_up and bool(is_written_since_start(cluster, node, port.file))
 
 
 def _listens_on(cluster: Cluster, name: str, number: int) -> bool:
@@ -240,17 +256,24 @@ def _end_clash_remedy(cluster: Cluster, number: int, port_by_node: dict[str, _Po
     """Return the remedy that moves one of the nodes away from the port ``number``.
 
     A node that had another port before moves back to it. Otherwise a node that is not running moves, because it has
-    lost the port to the other one.
+    lost the port to the other one. A node that still serves on an unknown port gets no new one: its clients use that.
     """
     nodes = sorted(port_by_node)
     former_numbers = {name: _former_port(node_of(cluster, name), port_by_node[name], used_numbers) for name in nodes}
 
-    def priority_to_move(name: str) -> tuple[bool, bool, str]:
+    edited = {name for name in nodes if _is_edited_while_running(cluster, name, port_by_node[name])}
+
+    def priority_to_move(name: str) -> tuple[bool, bool, bool, str]:
         had_other_port = former_numbers[name] > 0
-        return had_other_port, not node_of(cluster, name).is_up, name
+        return had_other_port, not node_of(cluster, name).is_up, name in edited, name
 
     moving_node = max(nodes, key=priority_to_move)
     port = port_by_node[moving_node]
+    if moving_node in edited and not former_numbers[moving_node]:
+        task = (
+            f"Edit {port.file} on {moving_node}: set the {port.purpose} port back to the one on which it still listens"
+        )
+        return Remedy(task, (Inspect(("ss", "-ltnp"), as_root=True, node=moving_node),))
     new_number = former_numbers[moving_node] or _next_free_number(number, used_numbers)
     change = f"set a {port.purpose} port that no other node on this host uses, such as {new_number}"
     return _move_port_remedy(moving_node, port, change, new_number)

@@ -8,8 +8,9 @@ from symphony_doctor.api import Cluster, Kind, Seen, Severity, Subject
 from symphony_doctor.model.cluster import ConfiguredRoute
 from symphony_doctor.model.configuration import Listen, RouteAddress
 from symphony_doctor.model.evidence import NOT_ASKED
+from symphony_doctor.model.instance import Instance
 from symphony_doctor.model.report import CheckStatus
-from symphony_doctor.testing import changed, healthy, judge, replace, without
+from symphony_doctor.testing import NOW, changed, healthy, judge, replace, without
 
 from .configurations import config_of, found, with_config
 from .judging import only, silent
@@ -249,3 +250,16 @@ def test_cf007_a_misspelled_address_is_no_common_host(host: str, *, is_one_host:
     for name in ("node1", "node2"):
         cluster = with_config(cluster, name, client=Listen(host, 4222, "n:2:1"))
     assert bool(judge("CF007", cluster).findings) is is_one_host
+
+
+def test_a_node_that_still_serves_on_its_former_ui_port_gets_no_other() -> None:
+    cluster = local(stopped())
+    node = cluster.node("node2")
+    other_port = cluster.node("node3").symphony_config.get().ui_port
+    config = replace(node.symphony_config.get(), ui_port=other_port, written_at=NOW - 5)
+    instance = Seen(Instance(is_running=True, started_at=NOW - 600), "")
+    finding = only("CF007", changed(cluster, "node2", symphony_config=Seen(config, ""), instance=instance))
+    (remedy,) = finding.remedies
+    assert remedy.title == "Edit symphony.config on node2: set the UI port back to the one on which it still listens"
+    assert remedy.action is None
+    assert [fault.node for fault in finding.start_faults] == ["node2"]
