@@ -212,7 +212,7 @@ class Store(Struct, frozen=True):
     ``meta`` and ``positions`` are read only if the servers cannot report on the store. ``positions`` is a sample.
     ``unused`` are other stores in the node's directory or named in its log. ``former_system_account`` is set if another
     account than the configured system account has the meta group's state. ``consumers`` are read only for streams
-    outside the meta group's state, which the server deletes. ``deleted_accounts`` are the JWTs that the resolver keeps
+    outside the meta group's state, which the server deletes. ``deleted_accounts`` are the tokens that a resolver keeps
     of deleted accounts, whose data may still be in the store. ``real_path`` is ``path`` with its symbolic links
     resolved. ``unmounted`` is a mount point above the store that is in /etc/fstab but not mounted. ``not_at_boot`` is
     the store's current mount point, if nothing mounts that disk at boot.

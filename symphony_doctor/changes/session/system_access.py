@@ -25,7 +25,7 @@ from symphony_doctor.common.polling import poll
 from symphony_doctor.formats.nats import nkey
 from symphony_doctor.model.action import Refusal, RepairFailed, RepairRefused
 from symphony_doctor.model.cluster import Cluster, Node
-from symphony_doctor.model.command import Operation, confirmation, doctor_line, repair_advice
+from symphony_doctor.model.command import Operation, confirmation, doctor_command, doctor_line, repair_advice
 from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.identity import Token
 from symphony_doctor.model.keys import newest_token, system_account
@@ -345,7 +345,7 @@ def _refusal_advice(
     for name, (node, _, why_unsuitable) in candidates.items():
         is_edited = not why_unsuitable and edits_of_operator(gate.cluster, node)
         if is_edited and not refusal_of_key_restart(gate, node, Operation.RESTART):
-            return f"Review the edit. If it is right, load it with `restart {name} --system-key`"
+            return f"Review the edit. If it is right, load it with {doctor_command('restart', name, '--system-key')}"
     for name, candidate in candidates.items():
         would_lose_data = not candidate.why_unsuitable and gate.stopping((name,)).lost
         if would_lose_data:
