@@ -47,18 +47,17 @@ service_user() {
     echo "${SERVICE_USER:-0}"
 }
 
-# Enters the first directory on the path $inside that belongs to $reader, or else the node's directory, and leaves the
+# Enters the last directory on the path $inside that belongs to $reader, or else the node's directory, and leaves the
 # rest of the path in $inside. A container or systemd can lead the service there past a directory that is closed to it.
 enter_own_directory() {
     case $inside in /*) ;; *) inside=$PWD/$inside ;; esac
-    above=
-    below=${inside#/}/
-    while [ -n "$below" ] && above=$above/${below%%/*} && cd -P "$above" 2>/dev/null; do
-        below=${below#*/}
-        if [ "$(stat -c %u .)" = "$reader" ]; then
-            inside=./$below
+    above=$inside
+    while [ -n "$above" ]; do
+        if cd -P "$above" 2>/dev/null && [ "$(stat -c %u .)" = "$reader" ]; then
+            inside=.${inside#"$above"}
             return
         fi
+        above=${above%/*}
     done
     case $inside/ in "${NODE_DIRECTORY:-.}"/*) cd -P "$NODE_DIRECTORY" && inside=.${inside#"$NODE_DIRECTORY"} ;; esac
 }

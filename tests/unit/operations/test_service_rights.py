@@ -93,6 +93,14 @@ def test_a_closed_file_is_named_before_a_copy_begins(shell: NodeShell) -> None:
         asyncio.run(require_readable(shell, shell.path("jetstream")))
 
 
+def test_a_linked_store_of_the_service_is_read_although_the_way_is_closed_on_the_host(shell, tmp_path) -> None:
+    tmp_path.chmod(0o700)
+    store = Path(shell.path("jetstream"))
+    store.rename(tmp_path / "disk")
+    store.symlink_to(tmp_path / "disk")
+    assert asyncio.run(shell.read(shell.path(f"{STREAM}/meta.inf"))) == b"{}"
+
+
 def test_a_backup_has_only_the_files_that_the_service_may_read(shell: NodeShell) -> None:
     saved = asyncio.run(read_node_files(Node("node"), shell))
     assert set(saved.by_path) == {shell.path("nats.config"), shell.path("own.pem")}
