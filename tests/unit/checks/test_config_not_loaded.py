@@ -56,6 +56,7 @@ def test_cf011_fault_an_encrypted_store_without_its_key() -> None:
     finding = only("CF011", changed(cluster, "node2", stream_directories=Seen((stored,), "storage")))
     assert finding.title == "node2 cannot start with its present nats.config: jetstream.key is missing"
     assert "set jetstream.key to the former key again" in finding.remedies[0].title
+    assert [fault.node for fault in finding.start_faults] == ["node2"]
 
 
 def test_cf011_near_miss_written_at_the_start() -> None:

@@ -15,7 +15,6 @@ from symphony_doctor.api import (
     Restart,
     Seen,
     Severity,
-    StreamDirectory,
     Subject,
     check,
 )
@@ -31,7 +30,6 @@ from symphony_doctor.safety.stopping import stopping
 from symphony_doctor.testing import NOW, changed, healthy
 from tests.unit import forbidding
 from tests.unit.checks.judging import found
-from tests.unit.checks.test_config_not_loaded import digests
 
 NODES = ("node1", "node2", "node3")
 STORED = 5 * 2**20
@@ -104,14 +102,6 @@ def test_a_port_that_is_used_twice_forbids_the_stop():
     cluster = changed(healthy(), "node2", nats_config=Seen(config, "nats.config"))
     assert (RefusalKind.CONFIGURATION, "CF007") in refusals(cluster)
     assert refusals(cluster, "node1") == []
-
-
-def test_an_encrypted_store_without_its_key_forbids_the_stop():
-    edited = digests("sha256:1", "sha256:2", written_after=60)
-    stored = StreamDirectory("A", "S", None, "encrypted", encrypted=True)
-    encrypted = changed(edited, "node2", stream_directories=Seen((stored,), "storage"))
-    assert (RefusalKind.CONFIGURATION, "CF011") in refusals(encrypted)
-    assert (RefusalKind.CONFIGURATION, "CF011") not in refusals(edited)
 
 
 def test_a_check_that_crashes_makes_the_answer_unknown(monkeypatch):
