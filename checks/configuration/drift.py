@@ -40,7 +40,7 @@ from .false_majority import is_misspelt, with_trustworthy_model
 
 _DOCUMENTED_GROUPS = ("naming.", "oidc.", "rbac.")
 _MAX_DIFFERENCES = 200
-"""With more, a file is no edit of the others. The remedy for each difference would also take a pass over the file."""
+"""A file with more differences is reported as a whole. Each remedy for a single one takes a pass over the file."""
 _MIN_OWN_VALUES = 3
 """With two nodes, one mistake gives each of them a value of its own."""
 

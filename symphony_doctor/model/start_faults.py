@@ -1,4 +1,4 @@
-"""What findings state about the next start of a node. The gate refuses to stop a node that has such a fault."""
+"""Faults that findings predict for the next start of a node. The gate refuses to stop such a node."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from msgspec import Struct
 
 
 class StartFaultKind(Enum):
-    """What would be wrong with a node after its next start."""
+    """The kind of fault that a node would have after its next start."""
 
     CONFIGURATION = auto()
     """it would not start, or could not hold its data"""

@@ -337,7 +337,7 @@ class Gate:
         if not self.serves((name,)):
             return ""
         for other in map(self.cluster.node, planned):
-            # expired peers are no lasting reason, because their restarts end it
+            # skip a node with expired peers, because their restarts end that refusal
             if other is None or other.name == name or not other.is_up or expired_peers(self.cluster, other):
                 continue
             for refusal in self.gate_refusals((other.name,)):

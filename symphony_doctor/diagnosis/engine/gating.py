@@ -268,7 +268,7 @@ class Gating:
         others are doubts, which become the condition under which the operator may go on. ``names`` are the nodes that
         are then stopped together, and the last is that of the step. ``waived`` are the grounds that do not count. With
         ``is_outage``, the procedure stops a majority on purpose. A fault that another check declares is waived only
-        if the procedure changes the files of the node, which ``is_changed`` tells.
+        with ``is_changed``, which means that the procedure changes the files of the node.
 
         Return ``None`` if the step is allowed, but the command ``ok-to-stop`` would refuse it or has nothing to
         protect.

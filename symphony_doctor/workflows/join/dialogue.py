@@ -97,7 +97,7 @@ def _print_pending_restarts(context: JoinContext, join: Join, *, has_errors: boo
 
 
 def _print_healthy(context: JoinContext, join: Join) -> None:
-    """Print the state of the cluster, or what has timed out, unless members still run with their former routes."""
+    """Print the state of the cluster or the timeouts. Print nothing while members still run with former routes."""
     if not join.outdated:
         report = context.session.report
         context.notify(f"{timeout_text(report) or state_without_problems(report)}.")

@@ -20,7 +20,7 @@ from symphony_doctor.formats.nats.api_responses import ConsumerInfo, StreamInfo
 from symphony_doctor.safety.ledger import ConsumerCopy, is_durable
 
 HOLD: Final = {"pause_until": "2200-01-01T00:00:00Z"}
-"""The setting of a held consumer. Its time tells it from a pause by a client, whose updates cannot end it."""
+"""The setting of a held consumer. The time distinguishes it from a client's pause. A client's update keeps it."""
 
 _RELEASE_SECONDS: Final = 30.0
 _POLL_SECONDS: Final = 0.05

@@ -161,7 +161,7 @@ class RestoreSituation(Struct, frozen=True):
     ``cluster`` is as observed, and ``streams`` are those that its servers report. ``jwts`` are those of the backup.
     ``deleted`` are the accounts that a resolver's directory records as deleted. ``refusal`` returns why the doctor
     cannot log in to an account of a cluster. ``lacks_data`` marks the streams that have lost saved data;
-    ``None`` means unknown. ``side_effects`` says for a saved stream why its restore needs the typed name.
+    ``None`` means unknown. ``side_effects`` returns for a saved stream why its restore needs the typed name.
     """
 
     manifest: BackupManifest
@@ -543,7 +543,7 @@ def _plan_stream(situation: RestoreSituation, selection: RestoreSelection, saved
 
 
 def _with_side_effects(step: StreamDecision, side_effects: str) -> StreamDecision:
-    """Return a step that needs the typed name if it makes clients miss or repeat messages, and that says so."""
+    """Return a step that needs the typed name if it makes clients miss or repeat messages, with the reason."""
     if not side_effects or step.action is RestoreAction.KEEP:
         return step
     reason = ". ".join(sentence for sentence in (step.reason, side_effects) if sentence)
