@@ -363,7 +363,7 @@ def _memory_of_hung_server(cluster: Cluster, name: str, operation: Operation) ->
 
 def _confirms_loss(session: ChangeSession, name: str, title: str) -> bool:
     """Ask for the name of a node whose server obeys no signal, which the plan could not know."""
-    if name in session.options.confirmed or session.dialogue.agrees_to_loss(title, name):
+    if session.confirms_loss(name, title):
         return True
     session.dialogue.warn(f"{title}. To confirm it, use {confirmation(name)}")
     return False
